@@ -22,8 +22,8 @@ RUN_STEPS := ./xtask/report-skipped.sh $(MAKE) --no-print-directory
 CORES := $(shell getconf _NPROCESSORS_ONLN)
 # Many tests wait for elections and timeouts, so several share a core.
 TEST_THREADS ?= $(shell echo $$((3 * $(CORES))))
-# Ignored tests that have a command of their own: `cargo xtask chaos`, `hand-over`, `hostile` and `drill`.
-NOT_SOAK := --skip ::soak::soak --skip hand_overs::soak --skip all_at_once::soak --skip ::drill::
+# Ignored tests that have a command of their own: `cargo xtask chaos`, `vault-move`, `hostile` and `drill`.
+NOT_SOAK := --skip ::soak::soak --skip vault_moves::soak --skip all_at_once::soak --skip ::drill::
 
 .PHONY: help setup programs release build demo check test test-all unit e2e long interop wasm protocol manifests \
 	monitoring workflows sim chaos lint tidy bench bench-peers ladder

@@ -158,7 +158,7 @@ pub enum Failure {
     UnreadStream,
     /// The request was corrupted in transit from another node and was not executed.
     #[error("the request was corrupted in transit between nodes (checksum mismatch)")]
-    Damaged,
+    Corrupt,
     #[error(
         "the response exceeds {max} bytes; request less data, or raise the limit with the metadata {RESPONSE_BYTES_HEADER}"
     )]
@@ -297,7 +297,7 @@ impl Failure {
 
     /// True if this node may retry the request after checking again who owns the vault.
     pub fn is_stale_route(&self) -> bool {
-        matches!(self, Failure::WrongShard { .. } | Failure::NotLeader { .. } | Failure::Damaged)
+        matches!(self, Failure::WrongShard { .. } | Failure::NotLeader { .. } | Failure::Corrupt)
     }
 
     /// Returns true for transient failures, after which an idempotent request should be retried.

@@ -175,10 +175,10 @@ mod tests {
     use crate::transport::test_nodes::{MemoryRows, TestNode};
 
     async fn get_text(address: std::net::SocketAddr, path: &str) -> String {
-        ask(address, "GET", path).await
+        query(address, "GET", path).await
     }
 
-    async fn ask(address: std::net::SocketAddr, method: &str, path: &str) -> String {
+    async fn query(address: std::net::SocketAddr, method: &str, path: &str) -> String {
         let mut stream = TcpStream::connect(address).await.unwrap();
         let request =
             format!("{method} {path} HTTP/1.1\r\nhost: test\r\nconnection: close\r\n\r\n");
@@ -250,7 +250,7 @@ mod tests {
             let response = get_text(address, path).await;
             assert!(response.starts_with("HTTP/1.1 503"), "{path}: {response}");
             assert!(response.ends_with("it has not joined a cluster yet\n"), "{path}: {response}");
-            assert!(ask(address, "POST", path).await.starts_with("HTTP/1.1 405"), "{path}");
+            assert!(query(address, "POST", path).await.starts_with("HTTP/1.1 405"), "{path}");
         }
         assert!(get_text(address, "/page/proof/1/x").await.starts_with("HTTP/1.1 400"));
     }
@@ -263,10 +263,10 @@ mod tests {
             assert!(response.starts_with("HTTP/1.1 503"), "{response}");
             assert!(response.contains("\r\nretry-after: 1\r\n"), "{response}");
             assert!(response.ends_with("it has not joined a cluster yet\n"), "{response}");
-            let head = ask(address, "HEAD", &format!("{log}/{file}")).await;
+            let head = query(address, "HEAD", &format!("{log}/{file}")).await;
             assert!(head.starts_with("HTTP/1.1 503") && head.ends_with("\r\n\r\n"), "{head}");
             for method in ["POST", "PUT", "DELETE", "PATCH"] {
-                let response = ask(address, method, &format!("{log}/{file}")).await;
+                let response = query(address, method, &format!("{log}/{file}")).await;
                 assert!(response.starts_with("HTTP/1.1 405"), "{method}: {response}");
                 assert!(response.contains("\r\nallow: GET,HEAD\r\n"), "{method}: {response}");
             }

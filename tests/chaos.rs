@@ -8,7 +8,7 @@ mod checks;
 mod disk;
 mod elastic;
 mod faults;
-mod hand_overs;
+mod vault_moves;
 mod link;
 mod mixes;
 mod namespaces;

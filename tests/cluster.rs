@@ -20,7 +20,7 @@ mod compressed;
 mod contents;
 mod cosigning;
 mod crash_points;
-mod damaged_files;
+mod corrupt_files;
 mod deletion;
 mod deployment;
 mod disks;

@@ -35,7 +35,7 @@ const VALUE_BYTES: usize = 256;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Work {
     /// Writes with a wrong owner epoch: logged and replicated, but rejected by apply.
-    Refused,
+    Rejected,
     Entities,
     Relationships,
 }
@@ -129,11 +129,11 @@ impl Cluster {
     fn create_vault(&mut self, number: u64) {
         let body = InitVault::default().encode();
         let command = envelope(CommandKind::InitVault, number, OwnerEpoch(1), &body);
-        let (done, answers) = bounded(1);
+        let (done, replies) = bounded(1);
         loop {
             if let Some(leader) = self.leader(shard_of(number)) {
                 self.propose(&leader, number, command.clone(), &done);
-                let (_, outcome) = answers.recv().expect("answered once");
+                let (_, outcome) = replies.recv().expect("answered once");
                 if matches!(&outcome, Ok(applied) if matches!(applied.result, CommandResult::VaultCreated { .. }))
                 {
                     return;
@@ -154,7 +154,7 @@ impl Cluster {
                 }
             })
             .collect();
-        let (done, answers): (Sender<(u64, ProposeOutcome)>, Receiver<_>) = bounded(in_flight);
+        let (done, replies): (Sender<(u64, ProposeOutcome)>, Receiver<_>) = bounded(in_flight);
         let stretch = Stretch::begin();
         let end = Instant::now() + time;
         let (mut waiting, mut finished) = (0, 0u64);
@@ -170,7 +170,7 @@ impl Cluster {
             if waiting == 0 {
                 return stretch.end(finished);
             }
-            let (_, outcome) = answers.recv().expect("each proposal is answered");
+            let (_, outcome) = replies.recv().expect("each proposal is answered");
             waiting -= 1;
             // A leader change during the run rejects some proposals; they do not count.
             if let Ok(applied) = outcome {
@@ -196,8 +196,8 @@ impl Cluster {
 
 fn expected(work: Work, result: &CommandResult) -> bool {
     match result {
-        CommandResult::WrongShard { .. } => work == Work::Refused,
-        CommandResult::Write(WriteResult::Committed(_)) => work != Work::Refused,
+        CommandResult::WrongShard { .. } => work == Work::Rejected,
+        CommandResult::Write(WriteResult::Committed(_)) => work != Work::Rejected,
         _ => false,
     }
 }
@@ -212,7 +212,7 @@ fn envelope(kind: CommandKind, vault: u64, owner_epoch: OwnerEpoch, body: &[u8])
 }
 
 fn command(work: Work, vault: u64, number: u64) -> Vec<u8> {
-    let epoch = if work == Work::Refused { OwnerEpoch(99) } else { OwnerEpoch(1) };
+    let epoch = if work == Work::Rejected { OwnerEpoch(99) } else { OwnerEpoch(1) };
     envelope(CommandKind::Write, vault, epoch, &write(work, number).encode())
 }
 

@@ -34,13 +34,13 @@ fn main() -> ExitCode {
     for (mode, label) in [(DriverMode::Inline, "inline"), (DriverMode::Staged, "staged")] {
         println!("driver mode: {label}");
         let mut cluster = cluster::Cluster::start(mode);
-        let refused = cluster.run(time, IN_FLIGHT, cluster::Work::Refused);
+        let rejected = cluster.run(time, IN_FLIGHT, cluster::Work::Rejected);
         let entities = cluster.run(time, IN_FLIGHT, cluster::Work::Entities);
         let relationships = cluster.run(time, IN_FLIGHT, cluster::Work::Relationships);
         cluster.stop();
         rungs.push(Rung {
             name: "b  Raft and log, empty apply",
-            cost: refused,
+            cost: rejected,
             replicas: cluster::NODES,
         });
         rungs.push(Rung { name: "c  rows alone", cost: cluster::rows_alone(time), replicas: 1 });

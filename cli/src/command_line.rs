@@ -33,7 +33,7 @@ pub(crate) struct CommandLine {
 /// command, such as `vault create`, or an empty string for `grpcurl`, which has no subcommands.
 pub fn command_of(words: &[String]) -> Result<String, LineError> {
     if words.first().is_some_and(|name| name == grpcurl::NAME) {
-        return match grpcurl::refusal(&words[1..]) {
+        return match grpcurl::rejection(&words[1..]) {
             None => Ok(String::new()),
             Some(message) => Err(LineError { message, is_incomplete: false }),
         };

@@ -16,16 +16,16 @@ pub(crate) fn deletion(what: &str) -> Result<(), Failure> {
 
 /// Prompts for confirmation of an irreversible action. Fails if the user declines, or, with `meaning` in the error, if
 /// there is no terminal.
-pub(crate) fn irreversible(meaning: &str, question: &str) -> Result<(), Failure> {
-    let (mut asked, heard) = (std::io::stderr(), std::io::stdin());
-    if !asked.is_terminal() || !heard.is_terminal() {
+pub(crate) fn irreversible(meaning: &str, probe: &str) -> Result<(), Failure> {
+    let (mut requested, received) = (std::io::stderr(), std::io::stdin());
+    if !requested.is_terminal() || !received.is_terminal() {
         return Err(Failure::usage(format!("{meaning}: confirm with --yes")));
     }
-    let mut answer = String::new();
-    let read = write!(asked, "{} Type yes: ", printable(question))
-        .and_then(|()| heard.read_line(&mut answer));
+    let mut reply = String::new();
+    let read = write!(requested, "{} Type yes: ", printable(probe))
+        .and_then(|()| received.read_line(&mut reply));
     match read {
-        Ok(_) if answer.trim() == "yes" => Ok(()),
+        Ok(_) if reply.trim() == "yes" => Ok(()),
         _ => Err(Failure::failed("nothing was changed")),
     }
 }

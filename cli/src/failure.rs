@@ -15,7 +15,7 @@ use crate::stdio::PIPE_CLOSED;
 /// Exit code for a command that failed or got no response.
 const FAILED: u8 = 1;
 /// Exit code for a response or a file that failed verification.
-const REFUSED: u8 = 2;
+const REJECTED: u8 = 2;
 /// Exit code for an audit without a checkpoint or a complete chain.
 const UNAVAILABLE: u8 = 3;
 /// Exit code for an audit that could not check everything.
@@ -44,8 +44,8 @@ impl Failure {
         Failure { message: message.into(), exit_code: USAGE }
     }
 
-    pub(crate) fn refused(message: impl fmt::Display) -> Failure {
-        Failure { message: format!("VERIFICATION FAILED: {message}"), exit_code: REFUSED }
+    pub(crate) fn rejected(message: impl fmt::Display) -> Failure {
+        Failure { message: format!("VERIFICATION FAILED: {message}"), exit_code: REJECTED }
     }
 
     /// The audit could not run. This says nothing about the vault's integrity.
@@ -88,7 +88,7 @@ impl fmt::Display for Failure {
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Failure {
         if error.is_verification_failure() {
-            return Failure::refused(&error);
+            return Failure::rejected(&error);
         }
         if let ClientError::InvalidAddress(_) = error {
             return Failure::usage(error.to_string());

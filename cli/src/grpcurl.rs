@@ -52,12 +52,12 @@ enum CallError {
     #[error("failed to read standard input: {0}")]
     Input(std::io::Error),
     #[error("ERROR:\n  Code: {:?}\n  Message: {}", .0.code(), .0.message())]
-    Refused(Box<Status>),
+    Rejected(Box<Status>),
 }
 
 impl From<Status> for CallError {
     fn from(status: Status) -> CallError {
-        CallError::Refused(Box::new(status))
+        CallError::Rejected(Box::new(status))
     }
 }
 
@@ -92,7 +92,7 @@ pub(crate) fn run() -> ExitCode {
 }
 
 /// Returns the usage error for these arguments, or `None` if they are valid.
-pub(crate) fn refusal(arguments: &[String]) -> Option<String> {
+pub(crate) fn rejection(arguments: &[String]) -> Option<String> {
     parse(arguments).err().map(|error| error.to_string())
 }
 
@@ -160,9 +160,9 @@ async fn execute(options: &Options) -> Result<(), CallError> {
     if let Some(time) = options.time_max {
         request.set_timeout(time);
     }
-    let mut answers = call(channel, &method, request).await?;
-    while let Some(answer) = answers.next().await {
-        let text = serde_json::to_string_pretty(&answer?);
+    let mut replies = call(channel, &method, request).await?;
+    while let Some(reply) = replies.next().await {
+        let text = serde_json::to_string_pretty(&reply?);
         stdio::json(&text.map_err(|error| CallError::Request(options.what.clone(), error))?);
     }
     Ok(())
@@ -172,23 +172,23 @@ async fn execute(options: &Options) -> Result<(), CallError> {
 async fn describe(
     channel: &Channel,
     name: &str,
-    question: MessageRequest,
+    probe: MessageRequest,
 ) -> Result<MessageResponse, CallError> {
-    let request = ServerReflectionRequest { host: String::new(), message_request: Some(question) };
+    let request = ServerReflectionRequest { host: String::new(), message_request: Some(probe) };
     let mut client = ServerReflectionClient::new(channel.clone());
-    let answers = client.server_reflection_info(tokio_stream::once(request)).await?;
-    let answer = answers.into_inner().message().await?.and_then(|one| one.message_response);
+    let replies = client.server_reflection_info(tokio_stream::once(request)).await?;
+    let reply = replies.into_inner().message().await?.and_then(|one| one.message_response);
     let unknown = |why: &str| CallError::NotDescribed(name.to_owned(), why.to_owned());
-    match answer {
+    match reply {
         Some(MessageResponse::ErrorResponse(error)) => Err(unknown(&error.error_message)),
-        Some(answer) => Ok(answer),
+        Some(reply) => Ok(reply),
         None => Err(unknown("empty response")),
     }
 }
 
 async fn services(channel: &Channel) -> Result<Vec<String>, CallError> {
-    let question = MessageRequest::ListServices(String::new());
-    match describe(channel, "the service list", question).await? {
+    let probe = MessageRequest::ListServices(String::new());
+    match describe(channel, "the service list", probe).await? {
         MessageResponse::ListServicesResponse(list) => {
             let mut names: Vec<String> = list.service.into_iter().map(|one| one.name).collect();
             names.sort();
@@ -207,20 +207,20 @@ async fn method(channel: &Channel, what: &str) -> Result<MethodDescriptor, CallE
         return Err(CallError::Usage(format!("expected SERVICE/METHOD, got {what:?}")));
     };
     let unknown = |why: String| CallError::NotDescribed(what.to_owned(), why);
-    let mut questions = vec![MessageRequest::FileContainingSymbol(service.to_owned())];
-    let (mut files, mut asked) = (Vec::new(), BTreeSet::new());
-    while let Some(question) = questions.pop() {
-        let MessageResponse::FileDescriptorResponse(answer) =
-            describe(channel, service, question).await?
+    let mut probes = vec![MessageRequest::FileContainingSymbol(service.to_owned())];
+    let (mut files, mut requested) = (Vec::new(), BTreeSet::new());
+    while let Some(probe) = probes.pop() {
+        let MessageResponse::FileDescriptorResponse(reply) =
+            describe(channel, service, probe).await?
         else {
             return Err(unknown("unexpected response".to_owned()));
         };
-        for bytes in answer.file_descriptor_proto {
+        for bytes in reply.file_descriptor_proto {
             let file = FileDescriptorProto::decode(&bytes[..]);
             let file = file.map_err(|error| unknown(error.to_string()))?;
-            asked.insert(file.name().to_owned());
-            let needed = file.dependency.iter().filter(|name| asked.insert((*name).clone()));
-            questions.extend(needed.cloned().map(MessageRequest::FileByFilename));
+            requested.insert(file.name().to_owned());
+            let needed = file.dependency.iter().filter(|name| requested.insert((*name).clone()));
+            probes.extend(needed.cloned().map(MessageRequest::FileByFilename));
             files.push(file);
         }
         if files.len() > FILES_MAX {

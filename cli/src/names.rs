@@ -106,14 +106,14 @@ pub(crate) fn state_keys(
     relationships: &[Relationship],
     keys: &[String],
 ) -> Result<Vec<StateKey>, Failure> {
-    let refused = |error: ledger_types::InvalidInput| Failure::failed(error.to_string());
+    let rejected = |error: ledger_types::InvalidInput| Failure::failed(error.to_string());
     let mut state_keys = Vec::new();
     for Relationship { resource, relation, subject } in relationships {
-        StateKey::check_relationship(resource, relation, subject).map_err(refused)?;
+        StateKey::check_relationship(resource, relation, subject).map_err(rejected)?;
         state_keys.push(StateKey::by_resource(resource, relation, subject));
     }
     for key in keys {
-        check_client_string("key", key).map_err(refused)?;
+        check_client_string("key", key).map_err(rejected)?;
         state_keys.push(StateKey::entity(key));
     }
     Ok(state_keys)
@@ -159,7 +159,7 @@ mod tests {
         let pods = [("0", NodeId(1)), ("1", NodeId(2)), ("2", NodeId(3))];
         assert_eq!(node(&pods, "1"), Ok(NodeId(2)));
         assert_eq!(node(&pods, "id:1"), Ok(NodeId(1)));
-        assert!(node(&pods, "3").is_err_and(|said| said.contains("known nodes: 0, 1, 2")));
+        assert!(node(&pods, "3").is_err_and(|output| output.contains("known nodes: 0, 1, 2")));
         let hosts = [("a", NodeId(1)), ("b-2", NodeId(2))];
         assert_eq!(node(&hosts, "2"), Ok(NodeId(2)));
         assert_eq!(node(&hosts, "name:a"), Ok(NodeId(1)));

@@ -47,8 +47,8 @@ pub enum ProcessError {
     System { doing: String, source: io::Error },
     #[error("node {name} exited with {status}; its log ends with:\n{log}")]
     Ended { name: String, status: ExitStatus, log: String },
-    #[error("node {name} is not {awaited} after {waited:?}: {answer}; its log ends with:\n{log}")]
-    TooLate { name: String, awaited: &'static str, waited: Duration, answer: String, log: String },
+    #[error("node {name} is not {awaited} after {waited:?}: {reply}; its log ends with:\n{log}")]
+    TooLate { name: String, awaited: &'static str, waited: Duration, reply: String, log: String },
 }
 
 impl ProcessError {
@@ -74,7 +74,7 @@ pub struct ServerSpec {
     /// gRPC addresses of its peers.
     pub peers: Vec<String>,
     /// Number of initial members that bootstrap the cluster.
-    pub founders: usize,
+    pub initial_members: usize,
     /// Additional settings, as environment variables.
     pub environment: Vec<(String, String)>,
     /// File that receives standard output and standard error.
@@ -97,7 +97,7 @@ impl ServerSpec {
             .env("LEDGER_ADVERTISE_ADDR", self.grpc_addr.to_string())
             .env("LEDGER_DATA_DIR", &self.data_dir)
             .env("LEDGER_PEERS", self.peers.join(","))
-            .env("BOOTSTRAP_EXPECT", self.founders.to_string())
+            .env("BOOTSTRAP_EXPECT", self.initial_members.to_string())
             .envs(self.environment.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null());
         command
@@ -116,7 +116,7 @@ pub fn plan(binary: &Path, root: &Path, nodes: usize) -> Result<Vec<ServerSpec>,
         http_addr: local(ports[nodes + number]),
         data_dir: root.join(format!("node-{number}")),
         peers: peers.clone(),
-        founders: nodes,
+        initial_members: nodes,
         // All nodes share the user's disk, so keep the reserve small.
         environment: vec![("LEDGER_DISK_RESERVE".to_owned(), "1MiB".to_owned())],
         log_file: root.join(format!("node-{number}.log")),
@@ -267,13 +267,13 @@ impl Server {
                 let name = self.spec.name.clone();
                 return Err(ProcessError::Ended { name, status, log: self.log_tail() });
             }
-            let answer = match self.http_get("/readyz").await {
+            let reply = match self.http_get("/readyz").await {
                 Ok((200, _)) => return Ok(()),
                 Ok((status, body)) => format!("{status} {}", body.trim()),
                 Err(error) => error.to_string(),
             };
             if begun.elapsed() >= within {
-                return Err(self.too_late("ready", begun, answer));
+                return Err(self.too_late("ready", begun, reply));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -286,8 +286,8 @@ impl Server {
 
     /// Fetches a path from its HTTP listener; returns status and body.
     pub async fn http_get(&self, path: &str) -> io::Result<(u16, String)> {
-        let answer = tokio::time::timeout(HTTP_TIMEOUT, http_get(self.spec.http_addr, path));
-        answer.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+        let reply = tokio::time::timeout(HTTP_TIMEOUT, http_get(self.spec.http_addr, path));
+        reply.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
     /// Resident memory in bytes, if the process runs.
@@ -314,9 +314,9 @@ impl Server {
         child.try_wait().map_err(ProcessError::system("poll the process status"))
     }
 
-    fn too_late(&self, awaited: &'static str, begun: Instant, answer: String) -> ProcessError {
+    fn too_late(&self, awaited: &'static str, begun: Instant, reply: String) -> ProcessError {
         let (name, waited) = (self.spec.name.clone(), begun.elapsed());
-        ProcessError::TooLate { name, awaited, waited, answer, log: self.log_tail() }
+        ProcessError::TooLate { name, awaited, waited, reply, log: self.log_tail() }
     }
 }
 
@@ -340,10 +340,10 @@ async fn http_get(address: SocketAddr, path: &str) -> io::Result<(u16, String)> 
     let mut stream = TcpStream::connect(address).await?;
     let request = format!("GET {path} HTTP/1.0\r\nhost: {address}\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await?;
+    let mut reply = String::new();
+    stream.read_to_string(&mut reply).await?;
     let malformed = || io::Error::new(io::ErrorKind::InvalidData, "malformed HTTP response");
-    let (head, body) = answer.split_once("\r\n\r\n").ok_or_else(malformed)?;
+    let (head, body) = reply.split_once("\r\n\r\n").ok_or_else(malformed)?;
     let status = head.split(' ').nth(1).and_then(|word| word.parse().ok());
     Ok((status.ok_or_else(malformed)?, body.to_owned()))
 }

@@ -11,7 +11,7 @@ use ledger_proto::convert::ids;
 use ledger_proto::v1;
 use ledger_proto::v1::read_service_client::ReadServiceClient;
 use ledger_types::VaultRef;
-use ledger_types::limits::{ANSWER_BYTES_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX};
+use ledger_types::limits::{RESPONSE_BYTES_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX};
 use thiserror::Error;
 use tonic::metadata::MetadataValue;
 use tonic::service::Interceptor;
@@ -35,7 +35,7 @@ pub struct LocalOnlyInterceptor;
 impl Interceptor for LocalOnlyInterceptor {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         request.metadata_mut().insert(FORWARDED, MetadataValue::from_static("1"));
-        request.metadata_mut().insert(RESPONSE_BYTES, MetadataValue::from(ANSWER_BYTES_MAX));
+        request.metadata_mut().insert(RESPONSE_BYTES, MetadataValue::from(RESPONSE_BYTES_MAX));
         Ok(request)
     }
 }
@@ -51,7 +51,7 @@ pub enum ReplicaError {
     Address(String),
     /// A node returned an error.
     #[error("{address}: {status}")]
-    Refused { address: String, status: Box<Status> },
+    Rejected { address: String, status: Box<Status> },
     #[error("{address}: response field {field} is missing or malformed")]
     Malformed { address: String, field: &'static str },
     /// Two nodes have different blocks or states at the same height.
@@ -94,8 +94,8 @@ impl Replica {
         ReadServiceClient::new(self.channel.clone()).max_decoding_message_size(bytes_max)
     }
 
-    fn refused(&self, status: Status) -> ReplicaError {
-        ReplicaError::Refused { address: self.address.clone(), status: Box::new(status) }
+    fn rejected(&self, status: Status) -> ReplicaError {
+        ReplicaError::Rejected { address: self.address.clone(), status: Box::new(status) }
     }
 
     fn malformed(&self, field: &'static str) -> ReplicaError {
@@ -108,8 +108,8 @@ impl Replica {
             namespace_id: Some(vault.namespace.into()),
             vault_id: Some(vault.vault.into()),
         };
-        let answer = self.reads().get_tip(request).await;
-        let tip = answer.map_err(|status| self.refused(status))?.into_inner();
+        let reply = self.reads().get_tip(request).await;
+        let tip = reply.map_err(|status| self.rejected(status))?.into_inner();
         let digest = |field, hash: Option<v1::Hash>| {
             let digest = hash.and_then(|hash| ids::digest(field, Some(&hash)).ok());
             digest.ok_or_else(|| self.malformed(field))
@@ -137,8 +137,8 @@ impl Replica {
         };
         let mut entities = Vec::new();
         loop {
-            let answer = self.reads().list_entities(request.clone()).await;
-            let page = answer.map_err(|status| self.refused(status))?.into_inner();
+            let reply = self.reads().list_entities(request.clone()).await;
+            let page = reply.map_err(|status| self.rejected(status))?.into_inner();
             entities.extend(page.entities);
             request.page_token = page.next_page_token;
             if request.page_token.is_empty() {
@@ -161,8 +161,8 @@ impl Replica {
         };
         let mut relationships = Vec::new();
         loop {
-            let answer = self.reads().list_relationships(request.clone()).await;
-            let page = answer.map_err(|status| self.refused(status))?.into_inner();
+            let reply = self.reads().list_relationships(request.clone()).await;
+            let page = reply.map_err(|status| self.rejected(status))?.into_inner();
             relationships.extend(page.relationships);
             request.page_token = page.next_page_token;
             if request.page_token.is_empty() {

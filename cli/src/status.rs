@@ -134,11 +134,11 @@ pub(crate) fn exit_with(severity: Severity) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::example::answers;
+    use crate::example::replies;
 
     #[test]
     fn status_merges_responses_and_omits_unreported_fields() {
-        let mut responses = answers(3, &[1], &[&[1, 2, 3], &[1, 2, 3], &[2, 3]]);
+        let mut responses = replies(3, &[1], &[&[1, 2, 3], &[1, 2, 3], &[2, 3]]);
         let error = || ClientError::Malformed("timeout");
         responses.push(NodeStatusResult { address: "other:1".to_owned(), status: Err(error()) });
         let status = ClusterStatus::of(&responses);

@@ -18,7 +18,7 @@ const TIME_MAX: Duration = Duration::from_millis(1_600);
 const LEADER_HEDGE_DELAY: Duration = Duration::from_millis(200);
 
 /// Outcome of a request to the leader of `_system`.
-pub(crate) enum Answered<T> {
+pub(crate) enum Replied<T> {
     Leader(T),
     /// The leader's error, and the statuses of the other nodes.
     Others(ClientError, Vec<NodeStatusResult>),
@@ -29,50 +29,50 @@ pub(crate) async fn query_all_nodes(
     global: &GlobalOptions,
 ) -> Result<(Client, Vec<NodeStatusResult>), Failure> {
     let client = Client::unconnected(session::config(global))?;
-    let answers = client.ask_nodes(global.deadline.min(TIME_MAX)).await;
-    Ok((client, heard(answers)?))
+    let replies = client.query_nodes(global.deadline.min(TIME_MAX)).await;
+    Ok((client, received(replies)?))
 }
 
 /// Sends a read-only request to the leader of `_system`, and hedges it with a delayed status query to all nodes. Fails
 /// if no node responds.
-pub(crate) async fn ask_leader<T, F>(
+pub(crate) async fn query_leader<T, F>(
     global: &GlobalOptions,
-    question: impl FnOnce(Client) -> F,
-) -> Result<Answered<T>, Failure>
+    probe: impl FnOnce(Client) -> F,
+) -> Result<Replied<T>, Failure>
 where
     F: Future<Output = Result<T, ClientError>>,
 {
     let client = Client::unconnected(session::config(global))?;
     let time_max = global.deadline.min(TIME_MAX);
-    let asked = timeout(time_max, question(client.with_deadline(time_max)));
+    let requested = timeout(time_max, probe(client.with_deadline(time_max)));
     // The leader's response is returned as `Err`, so that `try_join!` cancels the other future.
     let leader = async {
         let late =
             ClientError::DeadlineExceeded { waited: time_max, outcome_unknown: false, last: None };
-        match asked.await.unwrap_or(Err(late)) {
-            Ok(answer) => Err(answer),
+        match requested.await.unwrap_or(Err(late)) {
+            Ok(reply) => Err(reply),
             Err(error) => Ok(error),
         }
     };
     let others = async {
         sleep(LEADER_HEDGE_DELAY).await;
-        Ok::<_, T>(client.ask_nodes(time_max.saturating_sub(LEADER_HEDGE_DELAY)).await)
+        Ok::<_, T>(client.query_nodes(time_max.saturating_sub(LEADER_HEDGE_DELAY)).await)
     };
     match tokio::try_join!(leader, others) {
-        Err(answer) => Ok(Answered::Leader(answer)),
-        Ok((error, answers)) => Ok(Answered::Others(error, heard(answers)?)),
+        Err(reply) => Ok(Replied::Leader(reply)),
+        Ok((error, replies)) => Ok(Replied::Others(error, received(replies)?)),
     }
 }
 
 /// Returns the status responses of the nodes. Fails if no node responded.
-fn heard(answers: Vec<NodeStatusResult>) -> Result<Vec<NodeStatusResult>, Failure> {
-    match answers.iter().find_map(|one| Some((one, one.status.as_ref().err()?))) {
-        Some((first, error)) if answers.iter().all(|one| one.status.is_err()) => {
+fn received(replies: Vec<NodeStatusResult>) -> Result<Vec<NodeStatusResult>, Failure> {
+    match replies.iter().find_map(|one| Some((one, one.status.as_ref().err()?))) {
+        Some((first, error)) if replies.iter().all(|one| one.status.is_err()) => {
             Err(Failure::failed(format!(
                 "no node responded; {}: {error}; set --addresses to the HOST:PORT of a running node",
                 first.address
             )))
         }
-        _ => Ok(answers),
+        _ => Ok(replies),
     }
 }

@@ -34,14 +34,14 @@ async fn namespace(
     };
     // A node that does not know the name queries the metadata leader, which may be down.
     let client = client.with_deadline(session::NAME_LOOKUP_TIMEOUT);
-    let mut asking = JoinSet::new();
+    let mut requesting = JoinSet::new();
     for node in status.reachable_nodes() {
         let (client, address, name) = (client.clone(), node.address.clone(), name.to_owned());
-        asking.spawn(async move { client.namespace_at(&address, &name).await });
+        requesting.spawn(async move { client.namespace_at(&address, &name).await });
     }
     let mut last = None;
-    while let Some(answer) = asking.join_next().await {
-        match answer.expect("asking for a namespace does not panic") {
+    while let Some(reply) = requesting.join_next().await {
+        match reply.expect("asking for a namespace does not panic") {
             Ok(found) => return number.map_or(Ok(found), |id| session::only_one(id, found)),
             Err(error) => {
                 let is_final = error.reason() == Some(&Reason::NamespaceNotFound);

@@ -14,7 +14,7 @@ use crate::polling::{FAILURES_MAX, POLL_INTERVAL};
 use crate::stdio;
 
 /// Number of vaults per batch.
-const VAULTS_AT_ONCE: usize = 64;
+const VAULTS_PER_BATCH: usize = 64;
 /// Attempts per batch. A move that a busy shard rejects may succeed on retry.
 const ATTEMPTS_MAX: usize = 5;
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(500);
@@ -53,8 +53,8 @@ impl Mover<'_> {
     ) -> Result<VaultMove, Failure> {
         let (mut printed, mut failures) = (String::new(), 0);
         while let Some(step) = moved.steps.first() {
-            let text = match &moved.obstacle {
-                Some(obstacle) => format!("{step}; blocked: {obstacle}"),
+            let text = match &moved.blocker {
+                Some(blocker) => format!("{step}; blocked: {blocker}"),
                 None => step.clone(),
             };
             if text != printed && self.format == Format::Table {
@@ -78,13 +78,13 @@ impl Mover<'_> {
         vaults: &[VaultRef],
         target: ShardId,
     ) -> Result<(), Failure> {
-        for batch in vaults.chunks(VAULTS_AT_ONCE) {
+        for batch in vaults.chunks(VAULTS_PER_BATCH) {
             for attempt in 1.. {
                 let moved = self.request(batch, target, false).await?;
                 let moved = self.follow(batch, target, moved).await?;
-                let Some(obstacle) = moved.obstacle else { break };
+                let Some(blocker) = moved.blocker else { break };
                 if attempt == ATTEMPTS_MAX {
-                    return Err(Failure::failed(obstacle));
+                    return Err(Failure::failed(blocker));
                 }
                 tokio::time::sleep(ATTEMPT_PAUSE).await;
             }

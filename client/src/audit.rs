@@ -23,7 +23,7 @@ use chain::{Attempt, ReplicaReader};
 use finding::{Meaning, meaning};
 use replicas::{ReferenceState, bad_signers};
 
-pub use finding::{AuditFinding, AuditFindingKind, AuditOutcome, Obstacle};
+pub use finding::{AuditFinding, AuditFindingKind, AuditOutcome, Blocker};
 pub use members::{Member, Signer};
 pub use report::ReplicaReport;
 
@@ -54,7 +54,7 @@ pub struct Audit {
     is_signed: bool,
     replicas: Vec<ReplicaReport>,
     findings: Vec<AuditFinding>,
-    obstacles: Vec<Obstacle>,
+    blockers: Vec<Blocker>,
 }
 
 /// Progress of a long step, for display and logs.
@@ -82,14 +82,14 @@ impl Audit {
             is_signed: false,
             replicas: Vec::new(),
             findings: Vec::new(),
-            obstacles: Vec::new(),
+            blockers: Vec::new(),
         }
     }
 
     /// Runs the whole audit once: checkpoint, chain, replicas, values. Steps that could not run are listed in
-    /// `obstacles` afterwards. If the future is dropped before it completes, the next run restarts from genesis.
+    /// `blockers` afterwards. If the future is dropped before it completes, the next run restarts from genesis.
     pub async fn run(&mut self, reported: impl FnMut(Progress)) {
-        self.obstacles.clear();
+        self.blockers.clear();
         if let Err(error) = self.fetch_checkpoint().await {
             return self.note(None, &error);
         }
@@ -294,7 +294,7 @@ impl Audit {
             Meaning::Contradicts(kind) => {
                 add(&mut self.findings, AuditFinding::new(node, kind));
             }
-            Meaning::Hinders(message) => add(&mut self.obstacles, Obstacle { node, message }),
+            Meaning::Hinders(message) => add(&mut self.blockers, Blocker { node, message }),
         }
     }
 
@@ -305,7 +305,7 @@ impl Audit {
         }
         // A run that was dropped before it finished has released its chain.
         let is_whole = self.is_signed && self.checkpoint.is_some() && self.accepted.is_some();
-        match (is_whole, self.obstacles.is_empty()) {
+        match (is_whole, self.blockers.is_empty()) {
             (false, _) => AuditOutcome::Unavailable,
             (true, false) => AuditOutcome::Incomplete,
             (true, true) => AuditOutcome::Verified,
@@ -373,8 +373,8 @@ impl Audit {
     }
 
     /// The checks that could not run in the last run.
-    pub fn obstacles(&self) -> &[Obstacle] {
-        &self.obstacles
+    pub fn blockers(&self) -> &[Blocker] {
+        &self.blockers
     }
 }
 

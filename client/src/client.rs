@@ -101,7 +101,7 @@ impl Client {
         kind: CallKind,
         request: Bytes,
     ) -> Result<R, ClientError> {
-        Ok(self.transport.call_encoded(method, kind, request).await?.answer)
+        Ok(self.transport.call_encoded(method, kind, request).await?.reply)
     }
 
     /// Status of any node and its first shards. The client learns nodes and leaders from it.

@@ -46,7 +46,7 @@ pub struct NodeHealth {
     /// The node's own summary; `None` if it did not respond.
     pub summary: Option<v1::NodeSummary>,
     /// Seconds since another node last received a message from this node.
-    pub silent_seconds: Option<u64>,
+    pub last_contact_seconds: Option<u64>,
     /// Largest replication lag of the node's replicas in log entries, as reported by the leaders.
     pub behind: Option<u64>,
 }
@@ -87,7 +87,7 @@ impl NodeHealth {
 
     /// The node's state as text, such as `ready` or `unreachable`.
     pub fn state(&self) -> String {
-        match (&self.summary, self.silent_seconds) {
+        match (&self.summary, self.last_contact_seconds) {
             (None, None | Some(0)) => "unreachable".to_owned(),
             (None, Some(seconds)) => format!("unreachable {seconds} s"),
             (Some(summary), _) => node_state(summary),
@@ -115,9 +115,9 @@ impl NodeHealth {
 
 impl ClusterHealth {
     /// Aggregates the responses of all nodes.
-    pub fn of(answers: &[NodeStatusResult]) -> ClusterHealth {
+    pub fn of(replies: &[NodeStatusResult]) -> ClusterHealth {
         let statuses: Vec<&v1::GetStatusResponse> =
-            answers.iter().filter_map(|one| one.status.as_ref().ok()).collect();
+            replies.iter().filter_map(|one| one.status.as_ref().ok()).collect();
         let nodes = nodes(&statuses);
         let names: BTreeMap<u64, &str> =
             nodes.iter().map(|node| (node.number, node.name.as_str())).collect();
@@ -307,8 +307,8 @@ fn nodes(statuses: &[&v1::GetStatusResponse]) -> Vec<NodeHealth> {
             ..NodeHealth::default()
         });
         // Use the most recent contact. The node itself reports 0.
-        let silence = node.silent_seconds.unwrap_or(u64::MAX).min(known.silent_seconds);
-        node.silent_seconds = Some(silence);
+        let silence = node.last_contact_seconds.unwrap_or(u64::MAX).min(known.last_contact_seconds);
+        node.last_contact_seconds = Some(silence);
     }
     for group in groups(statuses) {
         for member in &group.members {
@@ -359,11 +359,11 @@ pub fn joined<T: AsRef<str>>(items: &[T], word: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::example::answers;
+    use super::example::replies;
     use super::*;
 
     fn headline(nodes: u64, down: &[u64], shards: &[&[u64]]) -> (u8, String) {
-        let health = ClusterHealth::of(&answers(nodes, down, shards));
+        let health = ClusterHealth::of(&replies(nodes, down, shards));
         (health.severity() as u8, health.headline())
     }
 
@@ -375,22 +375,22 @@ mod tests {
         let one_down = "DEGRADED: node 1 is unreachable. Do not stop a node.";
         assert_eq!(headline(3, &[2], three), (10, one_down.to_owned()));
         let alone = "No fault tolerance: stopping a node makes its shards unavailable.";
-        let (code, said) = headline(1, &[], &[&[1], &[1]]);
-        assert!(code == 0 && said.ends_with(alone), "{said}");
+        let (code, output) = headline(1, &[], &[&[1], &[1]]);
+        assert!(code == 0 && output.ends_with(alone), "{output}");
         // Shard 1 has lost its majority; `_system` and shard 2 have theirs.
         let five: &[&[u64]] = &[&[1, 2, 3, 4, 5], &[1, 4, 5], &[1, 2, 3]];
         let lost = "DEGRADED: 1 of 2 shards has no majority, 3 vaults do not accept writes. Do not stop a node.";
         assert_eq!(headline(5, &[4, 5], five), (11, lost.to_owned()));
-        let (code, said) = headline(5, &[4], five);
-        assert!(code == 10 && said.contains("node 3 is unreachable"), "{said}");
-        let (code, said) = headline(3, &[2, 3], &[&[1, 2, 3], &[1]]);
-        assert!(code == 11 && said.contains("the metadata shard 0 has no majority."), "{said}");
+        let (code, output) = headline(5, &[4], five);
+        assert!(code == 10 && output.contains("node 3 is unreachable"), "{output}");
+        let (code, output) = headline(3, &[2, 3], &[&[1, 2, 3], &[1]]);
+        assert!(code == 11 && output.contains("the metadata shard 0 has no majority."), "{output}");
     }
 
     #[test]
     fn shard_without_quorum_lists_nodes_to_start() {
         let problem = |down: &[u64], voters: &[u64]| {
-            let health = ClusterHealth::of(&answers(7, down, &[&[1], voters]));
+            let health = ClusterHealth::of(&replies(7, down, &[&[1], voters]));
             health.shards[1].problem.clone()
         };
         assert_eq!(problem(&[4, 5], &[1, 4, 5]).as_deref(), Some("start node 3 or 4"));
@@ -403,9 +403,9 @@ mod tests {
 
     #[test]
     fn joint_configuration_needs_quorum_in_both_voter_sets() {
-        let mut all = answers(5, &[4, 5], &[&[1, 2, 3], &[1, 2, 3]]);
-        for answer in &mut all {
-            if let Ok(status) = &mut answer.status {
+        let mut all = replies(5, &[4, 5], &[&[1, 2, 3], &[1, 2, 3]]);
+        for reply in &mut all {
+            if let Ok(status) = &mut reply.status {
                 status.shards[1].voters_outgoing = vec![1, 4, 5];
             }
         }
@@ -417,24 +417,24 @@ mod tests {
     #[test]
     fn leaderless_shard_is_healthy_only_when_hibernated() {
         let with = |change: fn(&mut v1::GroupStatus)| {
-            let mut all = answers(3, &[], &[&[1, 2, 3], &[1, 2, 3]]);
+            let mut all = replies(3, &[], &[&[1, 2, 3], &[1, 2, 3]]);
             for status in all.iter_mut().filter_map(|one| one.status.as_mut().ok()) {
                 status.groups[1].leader_node_id = 0;
                 change(&mut status.groups[1]);
             }
             ClusterHealth::of(&all)
         };
-        assert_eq!(with(|shard| shard.is_asleep = true).severity(), Severity::Fine);
+        assert_eq!(with(|shard| shard.is_hibernated = true).severity(), Severity::Fine);
         let electing = with(|_| {});
         assert_eq!(electing.severity(), Severity::Degraded);
         assert_eq!(electing.shards[1].problem.as_deref(), Some("leader election in progress"));
-        let damaged = with(|shard| shard.damage = "block 7".to_owned());
-        assert!(damaged.shards[1].problem.as_ref().unwrap().starts_with("every replica"));
+        let corrupt = with(|shard| shard.corruption = "block 7".to_owned());
+        assert!(corrupt.shards[1].problem.as_ref().unwrap().starts_with("every replica"));
     }
 
     /// Exit code and headline for three nodes and one data shard, after applying `change` to the responses of `nodes`.
     fn changed(nodes: &[usize], change: impl Fn(&mut v1::GetStatusResponse)) -> (u8, String) {
-        let mut all = answers(3, &[], &[&[1, 2, 3], &[1, 2, 3]]);
+        let mut all = replies(3, &[], &[&[1, 2, 3], &[1, 2, 3]]);
         nodes.iter().for_each(|node| change(all[*node].status.as_mut().unwrap()));
         let health = ClusterHealth::of(&all);
         (health.severity() as u8, health.headline())
@@ -459,7 +459,7 @@ mod tests {
         assert_reported(changed(&[1, 2], disk(Low)), 11, "disk space is low on nodes 1 and 2");
         assert_reported(changed(&[0], disk(Full)), 11, "disk space is low on node 0");
         let with_node_down = |level| {
-            let mut all = answers(3, &[3], &[&[1, 2, 3]]);
+            let mut all = replies(3, &[3], &[&[1, 2, 3]]);
             disk(level)(all[1].status.as_mut().unwrap());
             ClusterHealth::of(&all).severity()
         };
@@ -506,7 +506,7 @@ mod tests {
     #[test]
     fn redundancy_is_compared_with_the_replication_factor() {
         let status = |nodes, voters: &[u64], outgoing: &[u64]| {
-            let mut all = answers(nodes, &[], &[&[1], voters]);
+            let mut all = replies(nodes, &[], &[&[1], voters]);
             for status in all.iter_mut().filter_map(|one| one.status.as_mut().ok()) {
                 status.shards[1].voters_outgoing = outgoing.to_vec();
             }
@@ -522,14 +522,14 @@ mod tests {
 
     #[test]
     fn nodes_are_sorted_by_ordinal_and_include_unjoined() {
-        let mut all = answers(11, &[3], &[&[1, 2, 3]]);
+        let mut all = replies(11, &[3], &[&[1, 2, 3]]);
         let node = v1::NodeSummary { name: "new".to_owned(), ..v1::NodeSummary::default() };
         let status = v1::GetStatusResponse { node: Some(node), ..Default::default() };
         all.push(NodeStatusResult { address: "x:1".to_owned(), status: Ok(status) });
         let health = ClusterHealth::of(&all);
         let names: Vec<&str> = health.nodes.iter().map(|node| node.name.as_str()).collect();
         assert_eq!(names, ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9", "10", "new"]);
-        assert_eq!(health.node("2").unwrap().silent_seconds, Some(35));
+        assert_eq!(health.node("2").unwrap().last_contact_seconds, Some(35));
         assert_eq!(health.severity(), Severity::Degraded);
         assert!(ClusterHealth::of(&all[11..]).headline().contains("no node belongs to a cluster"));
     }

@@ -130,21 +130,21 @@ impl ClientConfig {
 
     /// Validates the settings without contacting a cluster.
     pub(crate) fn check(&self) -> Result<(), ClientError> {
-        let refuse = |what: &str| Err(ClientError::Config(what.to_owned()));
+        let reject = |what: &str| Err(ClientError::Config(what.to_owned()));
         if self.addresses.is_empty() {
-            return refuse("addresses must not be empty");
+            return reject("addresses must not be empty");
         }
         if self.client_id.is_empty() || self.client_id.len() > CLIENT_ID_BYTES_MAX {
-            return refuse("client_id must be 1 to 256 bytes long");
+            return reject("client_id must be 1 to 256 bytes long");
         }
         if self.connections_per_node == 0 {
-            return refuse("connections_per_node must be at least 1");
+            return reject("connections_per_node must be at least 1");
         }
         if self.deadline.is_zero() || self.attempt_timeout.is_zero() {
-            return refuse("deadline and attempt_timeout must be greater than zero");
+            return reject("deadline and attempt_timeout must be greater than zero");
         }
         if self.retry.backoff_min > self.retry.backoff_max {
-            return refuse("retry.backoff_min must not exceed retry.backoff_max");
+            return reject("retry.backoff_min must not exceed retry.backoff_max");
         }
         if self.trust == TrustSource::FirstUse && self.state_dir.is_none() {
             return Err(ClientError::StateDirRequired(

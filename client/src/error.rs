@@ -57,15 +57,15 @@ impl ServerError {
     }
 
     /// Parses an error that arrived as a message on a stream.
-    pub(crate) fn from_rejection(refusal: v1::Refusal) -> ServerError {
-        let message = refusal.message;
+    pub(crate) fn from_rejection(rejection: v1::Rejection) -> ServerError {
+        let message = rejection.message;
         let pair = |field: String| (field, message.clone());
         ServerError {
-            code: i32::try_from(refusal.code).map_or(Code::Unknown, Code::from),
-            reason: Reason::from_wire(&refusal.reason),
-            metadata: refusal.metadata.into_iter().collect(),
-            fields: refusal.fields.into_iter().map(pair).collect(),
-            retry_after: refusal.retry_after_ms.map(Duration::from_millis),
+            code: i32::try_from(rejection.code).map_or(Code::Unknown, Code::from),
+            reason: Reason::from_wire(&rejection.reason),
+            metadata: rejection.metadata.into_iter().collect(),
+            fields: rejection.fields.into_iter().map(pair).collect(),
+            retry_after: rejection.retry_after_ms.map(Duration::from_millis),
             message,
         }
     }
@@ -210,7 +210,7 @@ fn unknown_suffix(outcome_unknown: bool) -> &'static str {
 pub enum VerificationError {
     /// A proof, a signature or a trust rule is invalid.
     #[error(transparent)]
-    Refused(#[from] VerifyError),
+    Rejected(#[from] VerifyError),
     /// Two valid signed checkpoints contradict each other: history was rewritten, or there are two versions of it.
     #[error(
         "FORK detected in the log of vault {vault}: the known checkpoint of size {known_size} is inconsistent with \
@@ -266,7 +266,7 @@ impl From<VerificationError> for ClientError {
 impl From<SavedProofError> for VerificationError {
     fn from(error: SavedProofError) -> VerificationError {
         match error {
-            SavedProofError::Refused(error) => VerificationError::Refused(error),
+            SavedProofError::Rejected(error) => VerificationError::Rejected(error),
             error => VerificationError::SavedProof(error),
         }
     }

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::error::ClientError;
-use crate::transaction::{WriteAck, answered, write_ack, write_request};
+use crate::transaction::{WriteAck, replied, write_ack, write_request};
 use crate::transport::Transport;
 use crate::transport::attempt::Failure;
 use crate::transport::nodes::Node;
@@ -62,7 +62,7 @@ pub struct WritePipeline(Arc<OpenPipeline>);
 /// A submitted write. Dropping this does not cancel the write; it only discards the outcome.
 #[derive(Debug)]
 pub struct PendingWrite {
-    answer: oneshot::Receiver<Result<CallResponse<v1::WriteResponse>, ClientError>>,
+    reply: oneshot::Receiver<Result<CallResponse<v1::WriteResponse>, ClientError>>,
 }
 
 /// State of a pipelined write, kept across retries.
@@ -185,8 +185,8 @@ impl Future for PendingWrite {
     type Output = Result<WriteAck, ClientError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.answer).poll(context).map(|answer| match answer {
-            Ok(answer) => answered(answer?, write_ack),
+        Pin::new(&mut self.reply).poll(context).map(|reply| match reply {
+            Ok(reply) => replied(reply?, write_ack),
             Err(_) => Err(ClientError::OutcomeUnknown(Box::new(ClientError::RuntimeStopped))),
         })
     }
@@ -202,9 +202,9 @@ impl Entry {
         let _ = self.reply.send(outcome);
     }
 
-    fn answered(self, answer: v1::WriteResponse) {
+    fn replied(self, reply: v1::WriteResponse) {
         let earlier_may_commit = self.progress.may_have_happened;
-        self.finish(Ok(CallResponse { answer, earlier_may_commit }));
+        self.finish(Ok(CallResponse { reply, earlier_may_commit }));
     }
 }
 
@@ -216,10 +216,10 @@ impl PipelineState {
         when_dropped: WhenDropped,
         room: (OwnedSemaphorePermit, OwnedSemaphorePermit),
     ) -> PendingWrite {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let (progress, until) = (Box::new(progress), Instant::now());
         self.dispatch(Entry { body, progress, until, reply, when_dropped, _room: room });
-        PendingWrite { answer }
+        PendingWrite { response }
     }
 
     /// Sends a write to the next node to try, if there is time left.
@@ -307,9 +307,9 @@ mod tests {
 
     #[tokio::test]
     async fn pending_write_reports_stopped_runtime() {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         drop(reply);
-        let error = PendingWrite { answer }.await.unwrap_err();
+        let error = PendingWrite { response }.await.unwrap_err();
         assert!(error.outcome_unknown());
         let text = "the outcome is unknown: the async runtime shut down before the write completed";
         assert_eq!(error.to_string(), text);

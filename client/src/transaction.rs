@@ -69,12 +69,12 @@ pub(crate) fn batch_request(
 }
 
 /// The result of a write, given its response and its earlier attempts.
-pub(crate) fn answered<R>(
-    answered: CallResponse<R>,
+pub(crate) fn replied<R>(
+    replied: CallResponse<R>,
     parse: fn(R) -> Result<WriteAck, ClientError>,
 ) -> Result<WriteAck, ClientError> {
-    let CallResponse { answer, earlier_may_commit } = answered;
-    parse(answer).map_err(|error| finalize(error, earlier_may_commit))
+    let CallResponse { reply, earlier_may_commit } = replied;
+    parse(reply).map_err(|error| finalize(error, earlier_may_commit))
 }
 
 /// Turns a failed condition into an unknown outcome if an earlier attempt may still take effect. The cluster
@@ -94,8 +94,8 @@ fn finalize(error: ClientError, earlier_may_commit: bool) -> ClientError {
 }
 
 /// Parses a batch write response. Fails like [`write_ack`].
-pub(crate) fn batch_ack(answer: v1::BatchWriteResponse) -> Result<WriteAck, ClientError> {
-    match answer.result.ok_or(ClientError::Malformed("result"))? {
+pub(crate) fn batch_ack(reply: v1::BatchWriteResponse) -> Result<WriteAck, ClientError> {
+    match reply.result.ok_or(ClientError::Malformed("result"))? {
         v1::batch_write_response::Result::Success(success) => {
             let (height, sequence) = (success.block_height, success.assigned_sequence);
             ack(success.tx_id.as_ref(), height, sequence, &success.operation_outcomes)
@@ -105,8 +105,8 @@ pub(crate) fn batch_ack(answer: v1::BatchWriteResponse) -> Result<WriteAck, Clie
 }
 
 /// Parses a write response. Fails if the write was rejected or the response is malformed.
-pub fn write_ack(answer: v1::WriteResponse) -> Result<WriteAck, ClientError> {
-    match answer.result.ok_or(ClientError::Malformed("result"))? {
+pub fn write_ack(reply: v1::WriteResponse) -> Result<WriteAck, ClientError> {
+    match reply.result.ok_or(ClientError::Malformed("result"))? {
         v1::write_response::Result::Success(success) => {
             let (height, sequence) = (success.block_height, success.assigned_sequence);
             ack(success.tx_id.as_ref(), height, sequence, &success.operation_outcomes)

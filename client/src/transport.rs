@@ -125,7 +125,7 @@ impl Transport {
         request: &Q,
     ) -> Result<R, ClientError> {
         let kind = CallKind { route, effect: method.rpc().effect };
-        Ok(self.call_encoded(method, kind, request.encode_to_vec().into()).await?.answer)
+        Ok(self.call_encoded(method, kind, request.encode_to_vec().into()).await?.reply)
     }
 
     /// Makes a call with an encoded request, and also returns whether an earlier attempt may still take effect.
@@ -153,7 +153,7 @@ impl Transport {
         let (shard, leader) = reported_leader(response.metadata());
         self.leaders().learn(progress.kind.route, shard, leader);
         let earlier_may_commit = progress.may_have_happened;
-        Ok(CallResponse { answer: response.into_inner(), earlier_may_commit })
+        Ok(CallResponse { reply: response.into_inner(), earlier_may_commit })
     }
 
     /// Opens a response stream, with retries. Once it is open, the caller handles failures.
@@ -222,9 +222,9 @@ impl Transport {
             let limit = progress.attempt_limit()?;
             let (node, outcome) = self.hedged(progress.kind, node, limit, &attempt).await;
             match outcome {
-                Ok(answer) => {
-                    self.nodes().answered(&node);
-                    return Ok(answer);
+                Ok(reply) => {
+                    self.nodes().replied(&node);
+                    return Ok(reply);
                 }
                 Err(failure) => {
                     self.after_failure(progress, &node, failure, Charge::Full).await?;
@@ -245,12 +245,12 @@ impl Transport {
     where
         F: Future<Output = Result<T, Failure>>,
     {
-        let ask = |node: &Arc<Node>| {
+        let query = |node: &Arc<Node>| {
             // Boxed: a gRPC call's future has kilobytes, and every enclosing future would embed and move two of them.
-            let answer = tokio::time::timeout(limit, Box::pin(attempt(node.clone(), limit)));
-            async move { answer.await.unwrap_or(Err(Failure::TimedOut)) }
+            let reply = tokio::time::timeout(limit, Box::pin(attempt(node.clone(), limit)));
+            async move { reply.await.unwrap_or(Err(Failure::TimedOut)) }
         };
-        let mut first = pin!(ask(&node));
+        let mut first = pin!(query(&node));
         if kind.effect != Effect::Reads || node.has_responded() {
             return (node, first.await);
         }
@@ -264,7 +264,7 @@ impl Transport {
         }
         let outcome = tokio::select! {
             outcome = &mut first => outcome,
-            outcome = ask(&other) => match outcome {
+            outcome = query(&other) => match outcome {
                 Err(failure) if failure.is_node_failure() => first.await,
                 outcome => {
                     nodes.failed(&node);
@@ -327,7 +327,7 @@ impl Transport {
             }
             Failure::TimedOut if !node.has_responded() => nodes.failed(node),
             Failure::NotConnected(_) | Failure::Broken(_) | Failure::TimedOut => {}
-            Failure::Refused(error) => {
+            Failure::Rejected(error) => {
                 leaders.forget(kind.route, node.address());
                 let (shard, leader) = reported_leader_of(error);
                 leaders.learn(kind.route, shard, leader);
@@ -360,7 +360,7 @@ impl Transport {
                 progress.hint = nodes.get_or_add(&address);
                 Duration::ZERO
             }
-            NextStep::After(asked) => asked.max(progress.backoff.wait()),
+            NextStep::After(requested) => requested.max(progress.backoff.wait()),
             _ => progress.backoff.wait(),
         };
         if now + wait >= progress.deadline {

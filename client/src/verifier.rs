@@ -47,7 +47,7 @@ pub(crate) struct Verifier {
 #[derive(Debug)]
 pub(crate) struct CheckedResponse<Q: ProofRequest> {
     pub(crate) proof: Q::Proof,
-    pub(crate) answer: Q::Answer,
+    pub(crate) reply: Q::Reply,
     /// Duration of the verification, without fetching.
     pub(crate) check_time: Duration,
 }
@@ -108,7 +108,7 @@ impl Verifier {
                     None => Err(error),
                 }
             }
-            answered => answered,
+            replied => replied,
         }
     }
 
@@ -124,7 +124,7 @@ impl Verifier {
             match self.checked(transport, bundle, &voters, request).await {
                 // Voters may have changed since they were learned; they are fetched once more.
                 Err(error) if may_be_stale_voters(&error) => {}
-                answered => return Ok((answered?, voters)),
+                replied => return Ok((replied?, voters)),
             }
         }
         let voters = self.learn_trust(transport, vault, bundle).await?;
@@ -181,7 +181,7 @@ impl Verifier {
                 ref unfinished => unfinished.keys(),
             };
             let request = KeyReadRequest::latest(&keys);
-            let (read, proved) = self.checked(transport, bundle, system, &request).await?.answer;
+            let (read, proved) = self.checked(transport, bundle, system, &request).await?.reply;
             search = search.accept(&proved.values)?.ok_or(ClientError::VaultAbsent(vault))?;
             oldest_time = oldest_time.min(proved.block.counted.oldest_time);
             steps.push(Step { vault: VaultRef::SYSTEM, keys, read });
@@ -207,7 +207,7 @@ impl Verifier {
             let known = log.known()?;
             let lost = || known.as_ref().and_then(|known| lost_history(known, &trust.origin));
             if known.as_ref().is_some_and(|known| known.origin.log_epoch > trust.origin.log_epoch) {
-                return Err(self.refused(vault, lost().expect("the epochs differ")));
+                return Err(self.rejected(vault, lost().expect("the epochs differ")));
             }
             // After a recovery, the log continues under a later epoch. It must still contain every block that this
             // client has seen.
@@ -217,7 +217,7 @@ impl Verifier {
             let proof = fetched.map_err(|error| {
                 let is_gone = error.reason() == Some(&Reason::HeightUnavailable);
                 let lost = if is_gone { lost() } else { None };
-                lost.map_or(error, |lost| self.refused(vault, lost))
+                lost.map_or(error, |lost| self.rejected(vault, lost))
             })?;
             let began = Instant::now();
             let times = TimeRule::Now(unix_seconds()?);
@@ -227,20 +227,20 @@ impl Verifier {
                 VerifyError::Fork(_) | VerifyError::Behind { .. } => lost().unwrap_or(error),
                 other => other,
             });
-            let ProvedResponse { answer, checkpoint } =
-                held.map_err(|error| self.refused(vault, error))?;
+            let ProvedResponse { reply, checkpoint } =
+                held.map_err(|error| self.rejected(vault, error))?;
             let check_time = began.elapsed();
             if is_stored(&log, known, checkpoint).await? {
-                return Ok(CheckedResponse { proof, answer, check_time });
+                return Ok(CheckedResponse { proof, reply, check_time });
             }
         }
         Err(ClientError::CheckpointContended(vault))
     }
 
     /// Converts a verification failure into a client error. For a fork, saves both signed checkpoints as evidence.
-    pub(crate) fn refused(&self, vault: VaultRef, error: VerifyError) -> ClientError {
+    pub(crate) fn rejected(&self, vault: VaultRef, error: VerifyError) -> ClientError {
         let VerifyError::Fork(fork) = error else {
-            return VerificationError::Refused(error).into();
+            return VerificationError::Rejected(error).into();
         };
         let evidence = match self.checkpoints.keep_evidence(&fork) {
             Ok(evidence) => evidence,
@@ -283,7 +283,7 @@ fn may_be_stale_voters(error: &ClientError) -> bool {
     let ClientError::Verification(error) = error else { return false };
     matches!(
         **error,
-        VerificationError::Refused(VerifyError::Count(_) | VerifyError::LogEpoch { .. })
+        VerificationError::Rejected(VerifyError::Count(_) | VerifyError::LogEpoch { .. })
     )
 }
 

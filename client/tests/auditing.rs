@@ -57,10 +57,10 @@ impl Scene {
     /// Makes a node apply `change` to every block that it returns from now on.
     fn lie(&self, node: usize, change: impl Fn(&mut v1::Block) + Send + Sync + 'static) {
         let cluster = self.cluster.clone();
-        self.nodes[node].block_ranges.answer(move |_, request| {
-            let mut answer = cluster.range(request);
-            answer.blocks.iter_mut().for_each(&change);
-            Ok(answer)
+        self.nodes[node].block_ranges.reply(move |_, request| {
+            let mut reply = cluster.range(request);
+            reply.blocks.iter_mut().for_each(&change);
+            Ok(reply)
         });
     }
 }
@@ -95,7 +95,7 @@ fn change_value(block: &mut v1::Block) {
 async fn audit_verifies_honest_cluster() {
     let scene = Scene::new().await;
     let mut audit = scene.audit().await;
-    assert_eq!((findings(&audit), audit.obstacles()), (vec![], &[][..]));
+    assert_eq!((findings(&audit), audit.blockers()), (vec![], &[][..]));
     assert_eq!(audit.outcome(), AuditOutcome::Verified);
     let replayed = audit.replayed();
     assert_eq!((replayed.blocks, replayed.transactions, replayed.operations), (4, 5, 5));
@@ -181,18 +181,18 @@ async fn audit_detects_wrong_outcome_signed_by_all() {
 async fn audit_detects_modified_missing_and_extra_values() {
     let scene = Scene::new().await;
     let cluster = scene.cluster.clone();
-    scene.nodes[1].entities.answer(move |_, _| {
-        let mut answer = cluster.vault.lock().entities();
-        answer.entities[0].value = b"forged".to_vec();
-        answer.entities[1].key = "stranger".to_owned();
-        Ok(answer)
+    scene.nodes[1].entities.reply(move |_, _| {
+        let mut reply = cluster.vault.lock().entities();
+        reply.entities[0].value = b"forged".to_vec();
+        reply.entities[1].key = "stranger".to_owned();
+        Ok(reply)
     });
     let cluster = scene.cluster.clone();
-    scene.nodes[2].entities.answer(move |_, _| {
-        let mut answer = cluster.vault.lock().entities();
-        answer.entities[0].version -= 1;
-        answer.entities.pop();
-        Ok(answer)
+    scene.nodes[2].entities.reply(move |_, _| {
+        let mut reply = cluster.vault.lock().entities();
+        reply.entities[0].version -= 1;
+        reply.entities.pop();
+        Ok(reply)
     });
     let audit = scene.audit().await;
     let expected = [
@@ -213,7 +213,7 @@ async fn audit_detects_modified_missing_and_extra_values() {
 async fn audit_detects_wrong_tip() {
     let scene = Scene::new().await;
     let cluster = scene.cluster.clone();
-    scene.nodes[2].tips.answer(move |_, _| {
+    scene.nodes[2].tips.reply(move |_, _| {
         let mut tip = cluster.vault.lock().tip();
         tip.state_root = Some(Digest([1; 32]).into());
         Ok(tip)
@@ -240,7 +240,7 @@ async fn audit_detects_fork_since_last_run() {
 #[tokio::test]
 async fn audit_is_incomplete_with_unresponsive_or_lagging_node() {
     let scene = Scene::new().await;
-    scene.nodes[0].tips.answer(|_, _| Err(Status::unavailable("down")));
+    scene.nodes[0].tips.reply(|_, _| Err(Status::unavailable("down")));
     let audit = scene.audit().await;
     assert_eq!(findings(&audit), []);
     assert_eq!(audit.outcome(), AuditOutcome::Incomplete);
@@ -248,10 +248,10 @@ async fn audit_is_incomplete_with_unresponsive_or_lagging_node() {
         outcomes(&audit),
         [AuditOutcome::Unavailable, AuditOutcome::Verified, AuditOutcome::Verified]
     );
-    assert!(audit.obstacles().iter().all(|it| it.node.as_deref() == Some("n1")));
+    assert!(audit.blockers().iter().all(|it| it.node.as_deref() == Some("n1")));
 
     let old = scene.cluster.vault.lock().tip();
-    scene.nodes[0].tips.answer(move |_, _| Ok(old.clone()));
+    scene.nodes[0].tips.reply(move |_, _| Ok(old.clone()));
     scene.cluster.vault.lock().commit(&[(StateKey::entity("config"), b"new".to_vec())]);
     let audit = scene.audit().await;
     assert_eq!((findings(&audit), audit.outcome()), (vec![], AuditOutcome::Incomplete));
@@ -262,13 +262,13 @@ async fn audit_is_incomplete_with_unresponsive_or_lagging_node() {
 async fn audit_is_unavailable_with_unresponsive_cluster() {
     let scene = Scene::new().await;
     for node in &scene.nodes {
-        node.verified.answer(|_, _| Err(Status::unavailable("down")));
+        node.verified.reply(|_, _| Err(Status::unavailable("down")));
     }
     let audit = scene.audit().await;
     assert_eq!((findings(&audit), audit.outcome()), (vec![], AuditOutcome::Unavailable));
     for node in &scene.nodes {
         scene.cluster.serve_blocks(node);
-        node.block_ranges.answer(|_, _| Err(Status::unavailable("down")));
+        node.block_ranges.reply(|_, _| Err(Status::unavailable("down")));
     }
     let audit = scene.audit().await;
     assert_eq!((findings(&audit), audit.outcome()), (vec![], AuditOutcome::Unavailable));

@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::python::{crafted_files, damaged_files, honest_files};
+use crate::python::{crafted_files, corrupt_files, honest_files};
 use crate::support::chain::{Cluster, bundle};
 use crate::support::{VAULT, start};
 use ledger_client::{SavedProof, write_bundle};
@@ -50,7 +50,7 @@ async fn browser_verifier_matches_library() {
     cluster.vault.lock().commit(&[(StateKey::entity("config"), b"saved".to_vec())]);
     let keys = [StateKey::entity("config"), StateKey::by_resource("doc:1", "viewer", "user:a")];
     let honest = Box::pin(honest_files(&address, state.path(), &keys)).await;
-    let files = [honest.clone(), crafted_files(&cluster), damaged_files(&honest, STRIDE)].concat();
+    let files = [honest.clone(), crafted_files(&cluster), corrupt_files(&honest, STRIDE)].concat();
 
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let mut command = Command::new("node");
@@ -74,8 +74,8 @@ async fn browser_verifier_matches_library() {
         let outdated = "`cargo xtask verifier` builds the module again";
         assert_eq!(reported(report), expected(file), "file {number}: {report}; {outdated}");
     }
-    let refused = reports.iter().filter(|report| reported(report).is_none()).count();
-    assert!(refused > files.len() / 2 && refused <= files.len() - honest.len(), "{refused}");
+    let rejected = reports.iter().filter(|report| reported(report).is_none()).count();
+    assert!(rejected > files.len() / 2 && rejected <= files.len() - honest.len(), "{rejected}");
     assert_eq!(
         (&reports[0]["vault"], &reports[0]["key"]),
         (&VAULT.to_string().into(), &r#"relationship "doc:1#viewer@user:a""#.into())

@@ -1,6 +1,6 @@
 //! Imports and exports across broken streams.
 
-use crate::support::{VAULT, connect, refusal, start};
+use crate::support::{VAULT, connect, rejection, start};
 use ledger_client::{ClientError, ExportOptions, ImportChunk, Reason, Relationship};
 use ledger_proto::v1;
 use ledger_proto::v1::import_bulk_request::Message;
@@ -28,7 +28,7 @@ fn seen(node: &crate::support::Node) -> Vec<(u64, String)> {
 #[tokio::test]
 async fn import_resumes_after_last_durable_chunk() {
     let (node, address) = start().await;
-    node.imports.answer(|number, request| match (number, request.message.as_ref().unwrap()) {
+    node.imports.reply(|number, request| match (number, request.message.as_ref().unwrap()) {
         (0, Message::Begin(_)) => Ok(durable(0)),
         // The first two became durable, but were not acknowledged.
         (1 | 2, _) => Ok(None),
@@ -53,7 +53,7 @@ async fn import_resumes_after_last_durable_chunk() {
 #[tokio::test]
 async fn import_continues_numbering_after_durable_chunk() {
     let (node, address) = start().await;
-    node.imports.answer(|_, request| match request.message.as_ref().unwrap() {
+    node.imports.reply(|_, request| match request.message.as_ref().unwrap() {
         Message::Begin(_) => Ok(durable(7)),
         Message::Chunk(chunk) => Ok(durable(chunk.number)),
     });
@@ -68,9 +68,9 @@ async fn import_continues_numbering_after_durable_chunk() {
 #[tokio::test]
 async fn import_fails_on_rejected_chunk() {
     let (node, address) = start().await;
-    node.imports.answer(|_, request| match request.message.as_ref().unwrap() {
+    node.imports.reply(|_, request| match request.message.as_ref().unwrap() {
         Message::Begin(_) => Ok(durable(0)),
-        Message::Chunk(_) => Err(refusal(Code::InvalidArgument, "INVALID_ARGUMENT", &[], None)),
+        Message::Chunk(_) => Err(rejection(Code::InvalidArgument, "INVALID_ARGUMENT", &[], None)),
     });
     let client = connect(&[&address]).await;
     let mut import = client.import(VAULT, "load").await.unwrap();
@@ -84,11 +84,11 @@ async fn import_fails_on_rejected_chunk() {
 async fn import_follows_leader_hint() {
     let (follower, follower_address) = start().await;
     let (leader, leader_address) = start().await;
-    follower.imports.answer(move |_, _| {
+    follower.imports.reply(move |_, _| {
         let reported = [("leader_address", leader_address.as_str()), ("group", "3")];
-        Err(refusal(Code::Unavailable, "NOT_LEADER", &reported, Some(10)))
+        Err(rejection(Code::Unavailable, "NOT_LEADER", &reported, Some(10)))
     });
-    leader.imports.answer(|_, request| match request.message.as_ref().unwrap() {
+    leader.imports.reply(|_, request| match request.message.as_ref().unwrap() {
         Message::Begin(_) => Ok(durable(0)),
         Message::Chunk(chunk) => Ok(durable(chunk.number)),
     });
@@ -109,7 +109,7 @@ fn exported(height: u64, subject: &str, cursor: &str) -> Result<v1::ExportBulkRe
 #[tokio::test]
 async fn export_resumes_after_last_chunk() {
     let (node, address) = start().await;
-    node.exports.answer(|number, request| match number {
+    node.exports.reply(|number, request| match number {
         0 => Ok(vec![exported(5, "a", "after a"), Err(Status::unavailable("gone"))]),
         1 => {
             assert_eq!(request.cursor, "after a");
@@ -136,13 +136,13 @@ async fn export_resumes_after_last_chunk() {
 #[tokio::test]
 async fn export_fails_if_height_changes_or_is_pruned() {
     let (node, address) = start().await;
-    node.exports.answer(|_, _| Ok(vec![exported(5, "a", "after a"), exported(6, "b", "")]));
+    node.exports.reply(|_, _| Ok(vec![exported(5, "a", "after a"), exported(6, "b", "")]));
     let client = connect(&[&address]).await;
     let mut export = client.export(VAULT, ExportOptions::default());
     export.next().await.unwrap();
     assert!(matches!(export.next().await, Err(ClientError::Malformed("height"))));
-    let gone = || refusal(Code::FailedPrecondition, "HEIGHT_UNAVAILABLE", &[], None);
-    node.exports.answer(move |_, _| Ok(vec![exported(5, "a", "after a"), Err(gone())]));
+    let gone = || rejection(Code::FailedPrecondition, "HEIGHT_UNAVAILABLE", &[], None);
+    node.exports.reply(move |_, _| Ok(vec![exported(5, "a", "after a"), Err(gone())]));
     let mut export = client.export(VAULT, ExportOptions::default());
     export.next().await.unwrap();
     let error = export.next().await.unwrap_err();

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use crate::support::{VAULT, config, connect, refusal, rejected, set, start, written};
+use crate::support::{VAULT, config, connect, rejection, rejected, set, start, written};
 use ledger_client::{Client, ClientError, ListOptions, Reason, RejectionCode};
 use ledger_proof::{BlockHeader, EntryPosition};
 use ledger_proto::convert::block;
@@ -17,11 +17,11 @@ async fn leader_hint_is_followed_and_cached() {
     let (follower, follower_address) = start().await;
     let (leader, leader_address) = start().await;
     let hint = leader_address.clone();
-    follower.writes.answer(move |_, _| {
+    follower.writes.reply(move |_, _| {
         let reported = [("leader_address", hint.as_str()), ("group", "3")];
-        Err(refusal(Code::Unavailable, "NOT_LEADER", &reported, Some(10)))
+        Err(rejection(Code::Unavailable, "NOT_LEADER", &reported, Some(10)))
     });
-    leader.writes.answer(|number, _| Ok(written(number as u64 + 1)));
+    leader.writes.reply(|number, _| Ok(written(number as u64 + 1)));
     *leader.reported_leader.lock() = Some((leader_address, 3));
     let client = connect(&[&follower_address]).await;
     for height in 1..=4 {
@@ -36,9 +36,9 @@ async fn leader_hint_is_followed_and_cached() {
 async fn leader_is_learned_from_forwarded_response() {
     let (follower, follower_address) = start().await;
     let (leader, leader_address) = start().await;
-    follower.writes.answer(|_, _| Ok(written(1)));
+    follower.writes.reply(|_, _| Ok(written(1)));
     *follower.reported_leader.lock() = Some((leader_address, 3));
-    leader.writes.answer(|_, _| Ok(written(2)));
+    leader.writes.reply(|_, _| Ok(written(2)));
     let client = connect(&[&follower_address]).await;
     assert_eq!(client.write(VAULT, set("key")).await.unwrap().height, 1);
     assert_eq!(client.write(VAULT, set("key")).await.unwrap().height, 2);
@@ -51,25 +51,25 @@ async fn leader_hint_cycle_backs_off() {
     let (second, second_address) = start().await;
     for (node, other) in [(&first, &second_address), (&second, &first_address)] {
         let other = other.clone();
-        node.writes.answer(move |_, _| {
+        node.writes.reply(move |_, _| {
             let reported = [("leader_address", other.as_str()), ("group", "3")];
-            Err(refusal(Code::Unavailable, "NOT_LEADER", &reported, None))
+            Err(rejection(Code::Unavailable, "NOT_LEADER", &reported, None))
         });
     }
     let client = connect(&[&first_address]).await.with_deadline(Duration::from_millis(300));
     let error = client.write(VAULT, set("key")).await.unwrap_err();
     assert!(matches!(error, ClientError::DeadlineExceeded { outcome_unknown: false, .. }));
     assert_eq!(error.reason(), Some(&Reason::NotLeader));
-    let asked = first.writes.count() + second.writes.count();
-    assert!((4..100).contains(&asked), "{asked} requests in 300 ms with waits of 5 to 20 ms");
+    let requested = first.writes.count() + second.writes.count();
+    assert!((4..100).contains(&requested), "{requested} requests in 300 ms with waits of 5 to 20 ms");
 }
 
 #[tokio::test]
 async fn retry_reuses_idempotency_key() {
     let (node, address) = start().await;
-    node.writes.answer(|number, _| match number {
-        0 => Err(refusal(Code::Unknown, "OUTCOME_UNKNOWN", &[], None)),
-        1 => Err(refusal(Code::Unavailable, "NO_LEADER", &[], Some(1))),
+    node.writes.reply(|number, _| match number {
+        0 => Err(rejection(Code::Unknown, "OUTCOME_UNKNOWN", &[], None)),
+        1 => Err(rejection(Code::Unavailable, "NO_LEADER", &[], Some(1))),
         _ => Ok(written(5)),
     });
     let client = connect(&[&address]).await;
@@ -90,8 +90,8 @@ async fn unresponsive_node_is_hedged_and_then_avoided() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let silent_address = silent.local_addr().unwrap().to_string();
     let (node, address) = start().await;
-    node.writes.answer(|_, _| Ok(written(1)));
-    node.tips.answer(|_, _| Ok(v1::GetTipResponse::default()));
+    node.writes.reply(|_, _| Ok(written(1)));
+    node.tips.reply(|_, _| Ok(v1::GetTipResponse::default()));
     // The first node in the rotation is random.
     for _ in 0..8 {
         let begun = Instant::now();
@@ -119,8 +119,8 @@ async fn failed_condition_after_unacknowledged_attempt_is_unknown_outcome() {
         (Rejected::IdempotencyKeyReused, "OUTCOME_UNKNOWN", true),
     ] {
         let (node, address) = start().await;
-        node.writes.answer(move |number, _| match number {
-            0 => Err(refusal(Code::Unavailable, first_reason, &[], None)),
+        node.writes.reply(move |number, _| match number {
+            0 => Err(rejection(Code::Unavailable, first_reason, &[], None)),
             _ => Ok(rejected(code)),
         });
         let client = connect(&[&address]).await;
@@ -135,12 +135,12 @@ async fn failed_condition_after_unacknowledged_attempt_is_unknown_outcome() {
 async fn create_namespace_is_not_retried_after_unknown_outcome() {
     let (node, address) = start().await;
     let client = connect(&[&address]).await;
-    node.namespaces.answer(|_, _| Err(refusal(Code::Unknown, "OUTCOME_UNKNOWN", &[], None)));
+    node.namespaces.reply(|_, _| Err(rejection(Code::Unknown, "OUTCOME_UNKNOWN", &[], None)));
     let error = client.create_namespace("n").await.unwrap_err();
     assert!(matches!(error, ClientError::OutcomeUnknown(_)) && error.outcome_unknown());
     assert_eq!(node.namespaces.count(), 1);
-    node.namespaces.answer(|number, _| match number {
-        1 => Err(refusal(Code::Unavailable, "NO_LEADER", &[], Some(1))),
+    node.namespaces.reply(|number, _| match number {
+        1 => Err(rejection(Code::Unavailable, "NO_LEADER", &[], Some(1))),
         _ => Ok(v1::CreateNamespaceResponse {
             namespace_id: Some(v1::NamespaceId { id: 4 }),
             shard_id: None,
@@ -155,12 +155,12 @@ async fn ensure_namespace_retries_until_namespace_exists() {
     let (node, address) = start().await;
     let client = connect(&[&address]).await;
     // The outcome of the first attempt is unknown; it takes effect after a lookup has not found the namespace.
-    node.namespaces.answer(|number, _| match number {
-        0 => Err(refusal(Code::Unknown, "OUTCOME_UNKNOWN", &[], None)),
-        _ => Err(refusal(Code::AlreadyExists, "NAMESPACE_EXISTS", &[], None)),
+    node.namespaces.reply(|number, _| match number {
+        0 => Err(rejection(Code::Unknown, "OUTCOME_UNKNOWN", &[], None)),
+        _ => Err(rejection(Code::AlreadyExists, "NAMESPACE_EXISTS", &[], None)),
     });
-    node.namespaces_by_name.answer(|number, _| match number {
-        0 => Err(refusal(Code::NotFound, "NAMESPACE_NOT_FOUND", &[], None)),
+    node.namespaces_by_name.reply(|number, _| match number {
+        0 => Err(rejection(Code::NotFound, "NAMESPACE_NOT_FOUND", &[], None)),
         _ => Ok(v1::GetNamespaceResponse {
             namespace_id: Some(v1::NamespaceId { id: 9 }),
             name: "n".to_owned(),
@@ -173,14 +173,14 @@ async fn ensure_namespace_retries_until_namespace_exists() {
     assert_eq!((node.namespaces.count(), node.namespaces_by_name.count()), (2, 2));
     // A definite error is returned at once.
     node.namespaces
-        .answer(|_, _| Err(refusal(Code::InvalidArgument, "INVALID_ARGUMENT", &[], None)));
+        .reply(|_, _| Err(rejection(Code::InvalidArgument, "INVALID_ARGUMENT", &[], None)));
     let error = client.ensure_namespace("n").await.unwrap_err();
     assert!(matches!(error, ClientError::Server(_)), "{error}");
     assert_eq!((node.namespaces.count(), node.namespaces_by_name.count()), (3, 2));
     // Retries stop at the deadline.
-    node.namespaces.answer(|_, _| Err(refusal(Code::Unknown, "OUTCOME_UNKNOWN", &[], None)));
+    node.namespaces.reply(|_, _| Err(rejection(Code::Unknown, "OUTCOME_UNKNOWN", &[], None)));
     node.namespaces_by_name
-        .answer(|_, _| Err(refusal(Code::NotFound, "NAMESPACE_NOT_FOUND", &[], None)));
+        .reply(|_, _| Err(rejection(Code::NotFound, "NAMESPACE_NOT_FOUND", &[], None)));
     let error = client.with_deadline(Duration::from_millis(50)).ensure_namespace("n").await;
     assert!(error.is_err());
 }
@@ -191,12 +191,12 @@ async fn create_vault_waits_for_genesis_block() {
     let client = connect(&[&address]).await;
     let position = EntryPosition { shard: 1, term: 5, index: 6, timestamp_ns: 7 };
     let genesis = BlockHeader::genesis(VAULT, Digest::ZERO, 1, position);
-    node.vaults.answer(|_, _| {
+    node.vaults.reply(|_, _| {
         Ok(v1::CreateVaultResponse { vault_id: Some(VAULT.vault.into()), genesis: None })
     });
-    node.blocks.answer(move |number, _| match number {
-        0 => Err(refusal(Code::NotFound, "VAULT_NOT_FOUND", &[], None)),
-        1 => Err(refusal(Code::Unavailable, "NO_LEADER", &[], None)),
+    node.blocks.reply(move |number, _| match number {
+        0 => Err(rejection(Code::NotFound, "VAULT_NOT_FOUND", &[], None)),
+        1 => Err(rejection(Code::Unavailable, "NO_LEADER", &[], None)),
         _ => {
             let header = Some(block::wire_header(&genesis, "1"));
             let block = Some(v1::Block { header, transactions: Vec::new() });
@@ -206,7 +206,7 @@ async fn create_vault_waits_for_genesis_block() {
     assert_eq!(client.create_vault(VAULT.namespace).await.unwrap(), (VAULT, genesis));
     assert_eq!((node.vaults.count(), node.blocks.count()), (1, 3));
     // The vault exists then, but its state is unknown.
-    node.blocks.answer(|_, _| Err(refusal(Code::NotFound, "VAULT_NOT_FOUND", &[], None)));
+    node.blocks.reply(|_, _| Err(rejection(Code::NotFound, "VAULT_NOT_FOUND", &[], None)));
     let impatient = client.with_deadline(Duration::from_millis(80));
     let error = impatient.create_vault(VAULT.namespace).await.unwrap_err();
     assert!(error.outcome_unknown(), "{error}");
@@ -222,19 +222,19 @@ async fn block_range_must_match_request() {
         let header = Some(block::wire_header(&BlockHeader { height, ..genesis }, "1"));
         v1::Block { header, transactions: Vec::new() }
     };
-    let answer = move |heights: &'static [u64]| {
-        node.block_ranges.answer(move |_, _| {
+    let reply = move |heights: &'static [u64]| {
+        node.block_ranges.reply(move |_, _| {
             let blocks = heights.iter().map(|height| reported(*height)).collect();
             Ok(v1::GetBlockRangeResponse { blocks, current_tip: 9 })
         });
     };
     for fits in [&[3, 4, 5][..], &[3], &[]] {
-        answer(fits);
+        reply(fits);
         let blocks = client.blocks(VAULT, 3, 5).await.unwrap();
         assert!(blocks.iter().map(|block| block.header.height).eq(fits.iter().copied()));
     }
     for wrong in [&[3, 5][..], &[4], &[3, 4, 5, 6]] {
-        answer(wrong);
+        reply(wrong);
         let error = client.blocks(VAULT, 3, 5).await.unwrap_err();
         assert!(matches!(error, ClientError::Malformed(_)), "{error}");
     }
@@ -243,8 +243,8 @@ async fn block_range_must_match_request() {
 #[tokio::test]
 async fn retry_honors_server_retry_delay() {
     let (node, address) = start().await;
-    node.writes.answer(|number, _| match number {
-        0 => Err(refusal(Code::ResourceExhausted, "OVERLOADED", &[], Some(120))),
+    node.writes.reply(|number, _| match number {
+        0 => Err(rejection(Code::ResourceExhausted, "OVERLOADED", &[], Some(120))),
         _ => Ok(written(1)),
     });
     let client = connect(&[&address]).await;
@@ -258,13 +258,13 @@ async fn retry_honors_server_retry_delay() {
 async fn retry_skips_non_retryable_errors() {
     let (node, address) = start().await;
     let client = connect(&[&address]).await;
-    node.writes.answer(|_, _| Err(refusal(Code::NotFound, "VAULT_NOT_FOUND", &[], None)));
+    node.writes.reply(|_, _| Err(rejection(Code::NotFound, "VAULT_NOT_FOUND", &[], None)));
     let error = client.write(VAULT, set("key")).await.unwrap_err();
     assert_eq!(error.reason(), Some(&Reason::VaultNotFound));
     assert_eq!(node.writes.count(), 1);
-    node.writes.answer(|_, _| {
+    node.writes.reply(|_, _| {
         let metadata = [("limit", "value_bytes_max"), ("max", "1048576")];
-        Err(refusal(Code::InvalidArgument, "LIMIT_EXCEEDED", &metadata, None))
+        Err(rejection(Code::InvalidArgument, "LIMIT_EXCEEDED", &metadata, None))
     });
     let Err(ClientError::Server(error)) = client.write(VAULT, set("key")).await else {
         panic!("not a refusal")
@@ -277,7 +277,7 @@ async fn retry_skips_non_retryable_errors() {
 #[tokio::test]
 async fn failed_condition_returns_current_state() {
     let (node, address) = start().await;
-    node.writes.answer(|_, _| {
+    node.writes.reply(|_, _| {
         let error = v1::WriteError {
             code: v1::WriteErrorCode::VersionMismatch.into(),
             key: "key".to_owned(),
@@ -298,7 +298,7 @@ async fn failed_condition_returns_current_state() {
 async fn deadline_error_reports_whether_outcome_is_unknown() {
     let (node, address) = start().await;
     let client = connect(&[&address]).await.with_deadline(Duration::from_millis(300));
-    node.writes.answer(|_, _| Err(refusal(Code::Unavailable, "NO_LEADER", &[], Some(1))));
+    node.writes.reply(|_, _| Err(rejection(Code::Unavailable, "NO_LEADER", &[], Some(1))));
     let began = Instant::now();
     let error = client.write(VAULT, set("key")).await.unwrap_err();
     assert!(matches!(error, ClientError::DeadlineExceeded { outcome_unknown: false, .. }));
@@ -313,9 +313,9 @@ async fn deadline_error_reports_whether_outcome_is_unknown() {
 async fn deadline_error_preserves_server_reason() {
     let (node, address) = start().await;
     let client = connect(&[&address]).await.with_deadline(Duration::from_millis(200));
-    node.writes.answer(|attempt, _| match attempt {
-        0 | 1 => Err(refusal(Code::Unavailable, "NO_LEADER", &[], Some(1))),
-        _ => Err(refusal(Code::DeadlineExceeded, "DEADLINE_EXCEEDED", &[], None)),
+    node.writes.reply(|attempt, _| match attempt {
+        0 | 1 => Err(rejection(Code::Unavailable, "NO_LEADER", &[], Some(1))),
+        _ => Err(rejection(Code::DeadlineExceeded, "DEADLINE_EXCEEDED", &[], None)),
     });
     let error = client.write(VAULT, set("key")).await.unwrap_err();
     assert!(node.writes.count() > 2, "{} attempts", node.writes.count());
@@ -327,7 +327,7 @@ async fn deadline_error_preserves_server_reason() {
     let nowhere = free.local_addr().unwrap().to_string();
     drop(free);
     let client = connect(&[&address, &nowhere]).await.with_deadline(Duration::from_millis(200));
-    node.writes.answer(|_, _| Err(refusal(Code::Unavailable, "NO_LEADER", &[], Some(1))));
+    node.writes.reply(|_, _| Err(rejection(Code::Unavailable, "NO_LEADER", &[], Some(1))));
     let error = client.write(VAULT, set("key")).await.unwrap_err();
     assert_eq!(error.reason(), Some(&Reason::NoLeader), "{error:?}");
 }
@@ -338,7 +338,7 @@ async fn unreachable_node_is_skipped() {
     let down = listener.local_addr().unwrap().to_string();
     drop(listener);
     let (node, address) = start().await;
-    node.writes.answer(|number, _| Ok(written(number as u64 + 1)));
+    node.writes.reply(|number, _| Ok(written(number as u64 + 1)));
     let client = connect(&[&down, &address]).await;
     for height in 1..=5 {
         assert_eq!(client.write(VAULT, set("key")).await.unwrap().height, height);
@@ -360,7 +360,7 @@ async fn retry_budget_is_shared_across_calls() {
     settings.retry.budget = 3;
     settings.retry.budget_per_second = 0;
     let client = Client::connect(settings).await.unwrap();
-    node.writes.answer(|_, _| Err(refusal(Code::Unavailable, "NO_LEADER", &[], Some(1))));
+    node.writes.reply(|_, _| Err(rejection(Code::Unavailable, "NO_LEADER", &[], Some(1))));
     let error = client.write(VAULT, set("key")).await.unwrap_err();
     assert!(matches!(error, ClientError::RetryBudgetExhausted { outcome_unknown: false, .. }));
     assert_eq!(node.writes.count(), 4);
@@ -380,7 +380,7 @@ async fn status_discovers_other_nodes() {
 #[tokio::test]
 async fn list_follows_page_tokens() {
     let (node, address) = start().await;
-    node.entities.answer(|_, request| {
+    node.entities.reply(|_, request| {
         let (key, next) = match request.page_token.as_str() {
             "" => ("a", "token"),
             "token" => ("b", ""),
@@ -416,7 +416,7 @@ async fn survey_omits_nodes_advertised_by_one_node() {
     }
     *liar.nodes_reported.lock() = vec![three, nowhere];
     let client = Client::unconnected(config(&[&one])).unwrap();
-    let answers = client.ask_nodes(Duration::from_secs(20)).await;
-    let asked: BTreeSet<String> = answers.into_iter().map(|answer| answer.address).collect();
-    assert_eq!(asked, BTreeSet::from_iter(members));
+    let replies = client.query_nodes(Duration::from_secs(20)).await;
+    let requested: BTreeSet<String> = replies.into_iter().map(|reply| reply.address).collect();
+    assert_eq!(requested, BTreeSet::from_iter(members));
 }

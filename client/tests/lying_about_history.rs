@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::support::chain::{Cluster, Log, bundle, known, now, remembered, verifying};
-use crate::support::{Node, VAULT, refusal, start};
+use crate::support::{Node, VAULT, rejection, start};
 use ledger_client::{
     Client, ClientError, HistoryEnd, ListSelector, ReceiptProof, SavedProof, SavedProofError,
     VerificationError, VerifiedOptions, VerifiedProof,
@@ -78,7 +78,7 @@ impl Scene {
     /// Makes the server apply `change` to every receipt from now on.
     fn lie_in_receipts(&self, change: impl Fn(&mut Receipt) + Send + Sync + 'static) {
         let cluster = self.cluster.clone();
-        self.node.receipts.answer(move |_, request| {
+        self.node.receipts.reply(move |_, request| {
             let mut receipt = Receipt::decode(&cluster.receipt(request).package).unwrap();
             change(&mut receipt);
             Ok(v1::GetReceiptResponse { package: receipt.encode() })
@@ -89,21 +89,21 @@ impl Scene {
     fn lie_in_page(&self, n: usize, change: impl Fn(&mut ListPage) + Send + Sync + 'static) {
         let cluster = self.cluster.clone();
         let requested_before = self.node.lists.count();
-        self.node.lists.answer(move |number, request| {
-            let mut answer = cluster.list(request);
+        self.node.lists.reply(move |number, request| {
+            let mut reply = cluster.list(request);
             if number - requested_before != n {
-                return Ok(answer);
+                return Ok(reply);
             }
             if n == 0 {
-                let mut list = VerifiedList::decode(&answer.package).unwrap();
+                let mut list = VerifiedList::decode(&reply.package).unwrap();
                 change(&mut list.page);
-                answer.package = list.encode();
+                reply.package = list.encode();
             } else {
-                let mut page = ListPage::decode(&answer.package).unwrap();
+                let mut page = ListPage::decode(&reply.package).unwrap();
                 change(&mut page);
-                answer.package = page.encode();
+                reply.package = page.encode();
             }
-            Ok(answer)
+            Ok(reply)
         });
     }
 
@@ -178,8 +178,8 @@ async fn receipt_must_match_requested_transaction() {
     ];
     for (words, lie) in lies {
         scene.lie_in_receipts(lie);
-        let refused = scene.reader.receipt(VAULT, 2, by_id).await;
-        scene.assert_rejected(&before, refused, words);
+        let rejected = scene.reader.receipt(VAULT, 2, by_id).await;
+        scene.assert_rejected(&before, rejected, words);
     }
     // A server cannot substitute another transaction, whether requested by index or by ID.
     scene.lie_in_receipts(|receipt| receipt.index = 0);
@@ -220,22 +220,22 @@ async fn checkpoint_is_stored_only_if_consistent() {
     let before = scene.remembered();
     let lie = |change: fn(&mut v1::GetConsistencyProofResponse)| {
         let cluster = scene.cluster.clone();
-        scene.node.growths.answer(move |_, request| {
-            let mut answer = cluster.consistency(request);
-            change(&mut answer);
-            Ok(answer)
+        scene.node.growths.reply(move |_, request| {
+            let mut reply = cluster.consistency(request);
+            change(&mut reply);
+            Ok(reply)
         });
     };
     let extend = || scene.reader.extend_checkpoint(VAULT);
-    lie(|answer| answer.path.clear());
+    lie(|reply| reply.path.clear());
     scene.assert_rejected(&before, extend().await, "FORK");
-    lie(|answer| answer.path.push(Digest::ZERO.into()));
+    lie(|reply| reply.path.push(Digest::ZERO.into()));
     scene.assert_rejected(&before, extend().await, "FORK");
-    lie(|answer| answer.note.as_mut().unwrap()[40] ^= 1);
+    lie(|reply| reply.note.as_mut().unwrap()[40] ^= 1);
     assert!(extend().await.unwrap_err().is_verification_failure());
-    lie(|answer| answer.note = None);
+    lie(|reply| reply.note = None);
     assert!(matches!(extend().await, Err(ClientError::Malformed("note"))));
-    lie(|answer| answer.path = vec![Digest::ZERO.into(); 66]);
+    lie(|reply| reply.path = vec![Digest::ZERO.into(); 66]);
     assert!(matches!(extend().await, Err(ClientError::Malformed("path"))));
     assert_eq!(scene.remembered(), before);
     scene.cluster.serve(&scene.node);
@@ -244,7 +244,7 @@ async fn checkpoint_is_stored_only_if_consistent() {
     // Replaying the old checkpoint is not a fork, but it is stale.
     let before = scene.remembered();
     let note = first.checkpoint.note.clone();
-    scene.node.growths.answer(move |_, _| {
+    scene.node.growths.reply(move |_, _| {
         let note = Some(note.clone());
         Ok(v1::GetConsistencyProofResponse { from_size: 4, to_size: 4, path: Vec::new(), note })
     });
@@ -264,8 +264,8 @@ async fn compare_checkpoints_detects_fork() {
     let mut forked = small.clone();
     forked.root.0[0] ^= 1;
     for other in [&small, &large] {
-        let refused = scene.reader.compare_checkpoints(&forked, other).await.unwrap_err();
-        let ClientError::Verification(error) = refused else { panic!("{refused}") };
+        let rejected = scene.reader.compare_checkpoints(&forked, other).await.unwrap_err();
+        let ClientError::Verification(error) = rejected else { panic!("{rejected}") };
         let VerificationError::Fork { evidence: Some(evidence), .. } = *error else {
             panic!("{error}")
         };
@@ -273,8 +273,8 @@ async fn compare_checkpoints_detects_fork() {
     }
     let mut elsewhere = small.clone();
     elsewhere.origin.log_epoch = 1;
-    let refused = scene.reader.compare_checkpoints(&elsewhere, &large).await.unwrap_err();
-    assert!(refused.to_string().contains("known checkpoint belongs to log"), "{refused}");
+    let rejected = scene.reader.compare_checkpoints(&elsewhere, &large).await.unwrap_err();
+    assert!(rejected.to_string().contains("known checkpoint belongs to log"), "{rejected}");
 }
 
 #[tokio::test]
@@ -282,25 +282,25 @@ async fn historical_read_must_match_requested_height() {
     let scene = Scene::new().await;
     let keys = [StateKey::entity("b"), StateKey::entity("absent")];
     let read = |height| scene.reader.verified_get(VAULT, &keys, VerifiedOptions::at_height(height));
-    let answer = read(2).await.unwrap();
-    assert_eq!(answer.proved.block.header.height, 2);
-    let VerifiedValue::Present { record, value } = &answer.values()[0] else { panic!() };
+    let reply = read(2).await.unwrap();
+    assert_eq!(reply.proved.block.header.height, 2);
+    let VerifiedValue::Present { record, value } = &reply.values()[0] else { panic!() };
     assert_eq!((&value[..], record.modified_height), (&b"2"[..], 2));
-    assert_eq!(answer.values()[1], VerifiedValue::Absent);
+    assert_eq!(reply.values()[1], VerifiedValue::Absent);
     assert_eq!(read(1).await.unwrap().values()[0], VerifiedValue::Absent);
     let before = scene.remembered();
     assert_eq!(scene.known().size, 4);
 
     let lie = |change: Box<dyn Fn(&mut VerifiedRead) + Send + Sync>| {
         let cluster = scene.cluster.clone();
-        scene.node.verified.answer(move |_, request| {
-            let mut answer = cluster.answer(request);
+        scene.node.verified.reply(move |_, request| {
+            let mut reply = cluster.reply(request);
             if request.namespace_id != Some(v1::NamespaceId { id: 0 }) {
-                let mut read = VerifiedRead::decode(&answer.package).unwrap();
+                let mut read = VerifiedRead::decode(&reply.package).unwrap();
                 change(&mut read);
-                answer.package = read.encode();
+                reply.package = read.encode();
             }
-            Ok(answer)
+            Ok(reply)
         });
     };
     let of_newest = scene.cluster.vault.lock().read_at(&keys, None, Some(4));
@@ -403,8 +403,8 @@ async fn list_rejects_incomplete_or_forged_pages() {
     scene.lie_in_page(1, move |page| *page = of_another_height.clone());
     let mut pages = scene.reader.verified_list(VAULT, everything(), 2, height).unwrap();
     pages.next_page().await.unwrap();
-    let refused = pages.next_page().await;
-    scene.assert_rejected(&before, refused, "invalid list proof: computed root does not match");
+    let rejected = pages.next_page().await;
+    scene.assert_rejected(&before, rejected, "invalid list proof: computed root does not match");
     // After an honest response the same list continues.
     scene.cluster.serve(&scene.node);
     assert_eq!(names(&pages.next_page().await.unwrap().unwrap()), ["c", "config"]);
@@ -415,10 +415,10 @@ async fn list_rejects_incomplete_or_forged_pages() {
 async fn list_rejects_early_termination() {
     let scene = Scene::new().await;
     let cluster = scene.cluster.clone();
-    scene.node.lists.answer(move |_, request| {
-        let mut answer = cluster.list(request);
-        answer.next_page_token = String::new();
-        Ok(answer)
+    scene.node.lists.reply(move |_, request| {
+        let mut reply = cluster.list(request);
+        reply.next_page_token = String::new();
+        Ok(reply)
     });
     let error = scene.list(everything()).await.unwrap_err();
     assert!(matches!(error, ClientError::Malformed("next_page_token")), "{error}");
@@ -468,20 +468,20 @@ async fn key_history_is_verified_back_to_creation() {
     let before = scene.remembered();
     for shown in [0, 1, 2] {
         let cluster = scene.cluster.clone();
-        scene.node.verified.answer(move |_, request| {
+        scene.node.verified.reply(move |_, request| {
             let at_height = request.at_height.map(|height| height.min(shown));
-            Ok(cluster.answer(&v1::VerifiedGetRequest { at_height, ..request.clone() }))
+            Ok(cluster.reply(&v1::VerifiedGetRequest { at_height, ..request.clone() }))
         });
-        let refused = scene.reader.key_history(VAULT, &key, 100, latest).await;
-        scene.assert_rejected(&before, refused, &format!("block header has height {shown}"));
+        let rejected = scene.reader.key_history(VAULT, &key, 100, latest).await;
+        scene.assert_rejected(&before, rejected, &format!("block header has height {shown}"));
     }
     let cluster = scene.cluster.clone();
-    scene.node.verified.answer(move |_, request| match request.at_height {
+    scene.node.verified.reply(move |_, request| match request.at_height {
         Some(height) if height < 4 => {
             let facts = [("floor", "4"), ("tip", "7")];
-            Err(refusal(Code::FailedPrecondition, "HEIGHT_UNAVAILABLE", &facts, None))
+            Err(rejection(Code::FailedPrecondition, "HEIGHT_UNAVAILABLE", &facts, None))
         }
-        _ => Ok(cluster.answer(request)),
+        _ => Ok(cluster.reply(request)),
     });
     let short = scene.reader.key_history(VAULT, &key, 100, latest).await.unwrap();
     assert_eq!(short.versions.len(), 2);
@@ -526,14 +526,14 @@ async fn saved_proofs_of_every_kind_verify_offline() {
     let newest = scene.reader.verified_get(VAULT, &keys, latest).await.unwrap();
     let vault_entity = [StateKey::entity("vault/7/9")];
     let system = scene.reader.verified_get(VaultRef::SYSTEM, &vault_entity, latest).await.unwrap();
-    for (vault, answer) in [(VAULT, newest), (VaultRef::SYSTEM, system)] {
-        let checked = check(&answer.saved_proof().encode()).unwrap().into_values().unwrap();
+    for (vault, reply) in [(VAULT, newest), (VaultRef::SYSTEM, system)] {
+        let checked = check(&reply.saved_proof().encode()).unwrap().into_values().unwrap();
         assert_eq!((checked.vault, checked.at_height), (vault, None));
-        assert_eq!(checked.proved.values, answer.values());
-        assert_no_byte_can_change(&answer.saved_proof());
-        let mut stranger = bundle();
-        stranger.voters[0].public_key = [9; 32];
-        assert!(answer.saved_proof().verify(&stranger, TimeRule::Any).is_err());
+        assert_eq!(checked.proved.values, reply.values());
+        assert_no_byte_can_change(&reply.saved_proof());
+        let mut outsider = bundle();
+        outsider.voters[0].public_key = [9; 32];
+        assert!(reply.saved_proof().verify(&outsider, TimeRule::Any).is_err());
     }
     for (list, count) in [(list, 4), (empty, 0), (of_system.unwrap(), 1)] {
         let checked = check(&list.saved_proof.encode()).unwrap();
@@ -549,23 +549,23 @@ async fn saved_proofs_of_every_kind_verify_offline() {
 /// proof of an empty list under one prefix also holds for others on the same path.
 fn assert_no_byte_can_change(proof: &SavedProof) {
     let bytes = proof.encode();
-    let said = |checked: VerifiedProof| match checked {
+    let output = |checked: VerifiedProof| match checked {
         VerifiedProof::Values(values) => format!("{:?}", values.proved.values),
         VerifiedProof::Transaction(checked) => format!("{:?}", checked.proved.transaction),
         VerifiedProof::List(list) => format!("{:?}", list.items),
     };
-    let honest = said(check(&bytes).unwrap());
-    let (mut tried, mut refused) = (0, 0);
+    let honest = output(check(&bytes).unwrap());
+    let (mut tried, mut rejected) = (0, 0);
     for place in (0..bytes.len()).step_by(STRIDE) {
         tried += 1;
         let mut changed = bytes.clone();
         changed[place] ^= 1 << (place % 8);
         match check(&changed) {
-            Err(_) => refused += 1,
-            Ok(checked) => assert_eq!(said(checked), honest, "byte {place}"),
+            Err(_) => rejected += 1,
+            Ok(checked) => assert_eq!(output(checked), honest, "byte {place}"),
         }
     }
-    assert!(refused * 10 > tried * 8, "{refused} of {tried}");
+    assert!(rejected * 10 > tried * 8, "{rejected} of {tried}");
     assert!(check(&bytes[..bytes.len() - 1]).is_err());
     assert!(check(&[&bytes[..], &[0]].concat()).is_err());
 }
@@ -575,7 +575,7 @@ async fn saved_list_without_last_page_is_rejected() {
     let scene = Scene::new().await;
     // Pages of one leaf, so that the list has four.
     let cluster = scene.cluster.clone();
-    scene.node.lists.answer(move |_, request| {
+    scene.node.lists.reply(move |_, request| {
         Ok(cluster.list(&v1::VerifiedListRequest { limit: 1, ..request.clone() }))
     });
     let latest = VerifiedOptions::default();

@@ -82,21 +82,21 @@ impl Scene {
         change: impl Fn(&mut VerifiedRead) + Send + Sync + 'static,
     ) {
         let cluster = self.cluster.clone();
-        self.node.verified.answer(move |_, request| {
-            let mut answer = cluster.answer(request);
+        self.node.verified.reply(move |_, request| {
+            let mut reply = cluster.reply(request);
             if chosen(request) {
-                let mut read = VerifiedRead::decode(&answer.package).unwrap();
+                let mut read = VerifiedRead::decode(&reply.package).unwrap();
                 change(&mut read);
-                answer.package = read.encode();
+                reply.package = read.encode();
             }
-            Ok(answer)
+            Ok(reply)
         });
     }
 
     /// Makes the server replay `read` as every response about the vault from now on.
     fn repeat(&self, read: &VerifiedRead) {
         let read = read.clone();
-        self.lie(move |answer| *answer = read.clone());
+        self.lie(move |reply| *reply = read.clone());
     }
 
     /// An honest server's response to a client that knows `known_size` blocks.
@@ -348,11 +348,11 @@ async fn read_rejects_forged_presence() {
     let read = || scene.reader.verified_get(VAULT, &wanted, VerifiedOptions::default());
     let absent = read().await.unwrap();
     assert!(matches!(absent.values(), [VerifiedValue::Absent]));
-    let refused = |error: ClientError, words: &str| {
+    let rejected = |error: ClientError, words: &str| {
         assert!(error.is_verification_failure() && error.to_string().contains(words), "{error}");
     };
     scene.lie(|read| read.items[0].value = Some(b"yes".to_vec()));
-    refused(read().await.unwrap_err(), "key 0 is absent but has a value");
+    rejected(read().await.unwrap_err(), "key 0 is absent but has a value");
     let items = granted.clone();
     scene.lie(move |read| read.items.clone_from(&items));
     let error = read().await.unwrap_err();
@@ -361,24 +361,24 @@ async fn read_rejects_forged_presence() {
         read.items.clone_from(&granted);
         read.items[0].proof.leaf_key = StateKey::entity("not-granted").as_bytes().to_vec();
     });
-    refused(read().await.unwrap_err(), "computed root does not match the state root");
+    rejected(read().await.unwrap_err(), "computed root does not match the state root");
 }
 
 #[tokio::test]
 async fn read_rejects_forged_vault_absence() {
     let scene = Scene::of_one().await;
-    let stranger = [StateKey::entity("shard/1234")];
-    let absent = scene.cluster.system.lock().read(&stranger, None).items;
+    let outsider = [StateKey::entity("shard/1234")];
+    let absent = scene.cluster.system.lock().read(&outsider, None).items;
     // A client with an empty cache reads from `_system` whether the vault exists.
     let wanted = StateKey::entity("vault/7/9");
-    let asks_for_vault = move |request: &v1::VerifiedGetRequest| {
+    let requests_for_vault = move |request: &v1::VerifiedGetRequest| {
         let keys = ledger_proto::convert::reads::verified_keys(&request.keys).unwrap();
         keys == [wanted.clone()]
     };
-    scene.lie_about(asks_for_vault.clone(), move |read| read.items.clone_from(&absent));
+    scene.lie_about(requests_for_vault.clone(), move |read| read.items.clone_from(&absent));
     let later = reader(&scene.address, scene.state.path(), &scene.trust).await;
     scene.assert_rejected_by(&later, "proof of key 0").await;
-    scene.lie_about(asks_for_vault, |read| read.items[0].value = None);
+    scene.lie_about(requests_for_vault, |read| read.items[0].value = None);
     scene.assert_rejected_by(&later, "key 0 is present but has no value").await;
 }
 
@@ -461,13 +461,13 @@ async fn read_treats_expired_entity_in_idle_vault_as_absent() {
     let scene = Scene::of_one().await;
     let grant = |expires_at| scene.cluster.vault.lock().commit_until(&set(b"yes"), expires_at);
     grant(now() - 10);
-    let answer = scene.read().await.unwrap();
-    let header_time = answer.proved.block.header.timestamp_ns / 1_000_000_000;
-    let [VerifiedValue::Expired { record }] = answer.values() else {
-        panic!("{:?}", answer.values())
+    let reply = scene.read().await.unwrap();
+    let header_time = reply.proved.block.header.timestamp_ns / 1_000_000_000;
+    let [VerifiedValue::Expired { record }] = reply.values() else {
+        panic!("{:?}", reply.values())
     };
     assert!(header_time < record.expires_at);
-    assert_eq!(answer.into_single_value(), None);
+    assert_eq!(reply.into_single_value(), None);
     grant(now() + 1000);
     assert_eq!(scene.read().await.unwrap().into_single_value().unwrap(), b"yes");
 }

@@ -41,7 +41,7 @@ impl Scene {
     /// The error from resolving `acme` if the node responds with this proof.
     async fn rejection_of(&self, proof: &VerifiedRead) -> String {
         let package = proof.encode();
-        self.node.verified.answer(move |_, _| {
+        self.node.verified.reply(move |_, _| {
             Ok(v1::VerifiedGetResponse { package: package.clone(), height: 0 })
         });
         let error = self.client.verified_namespace_id("acme").await.unwrap_err();
@@ -69,8 +69,8 @@ async fn name_lookup_proves_presence_and_absence() {
 #[tokio::test]
 async fn name_lookup_rejects_forged_mappings() {
     let scene = Scene::new().await;
-    let said = scene.rejection_of(&scene.proof_of("rival")).await;
-    assert!(said.contains("proof of key 0"), "{said}");
+    let output = scene.rejection_of(&scene.proof_of("rival")).await;
+    assert!(output.contains("proof of key 0"), "{output}");
     let mut forged = scene.proof_of("acme");
     forged.items[0].value = Some(NamespaceNameEntity { id: RIVAL }.encode());
     assert!(scene.rejection_of(&forged).await.contains("does not match its committed hash"));

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::support::{
-    Node, VAULT, config, connect, refusal, rejected, set, start, streamed, streamed_rejection,
+    Node, VAULT, config, connect, rejection, rejected, set, start, streamed, streamed_rejection,
     written,
 };
 use ledger_client::{Client, ClientError, PipelineOptions, RejectionCode};
@@ -27,7 +27,7 @@ fn key_of(message: &v1::WriteStreamRequest) -> Vec<u8> {
 #[tokio::test]
 async fn pipeline_multiplexes_writes_on_one_stream() {
     let (node, address) = start().await;
-    node.streamed.answer(|_, message| Ok(streamed(written(number_of(message)))));
+    node.streamed.reply(|_, message| Ok(streamed(written(number_of(message)))));
     let client = connect(&[&address]).await;
     let pipeline = client.write_pipeline(PipelineOptions::default());
     let mut pending = Vec::new();
@@ -50,11 +50,11 @@ async fn pipeline_follows_leader_hint() {
     let (follower, follower_address) = start().await;
     let (leader, leader_address) = start().await;
     let hint = leader_address.clone();
-    follower.streamed.answer(move |_, _| {
+    follower.streamed.reply(move |_, _| {
         let reported = [("leader_address", hint.as_str()), ("group", "3")];
         Ok(streamed_rejection(Code::Unavailable, "NOT_LEADER", &reported))
     });
-    leader.streamed.answer(|_, message| Ok(streamed(written(number_of(message)))));
+    leader.streamed.reply(|_, message| Ok(streamed(written(number_of(message)))));
     let client = connect(&[&follower_address]).await;
     let pipeline = client.write_pipeline(PipelineOptions::default());
     assert_eq!(pipeline.submit(VAULT, set("4")).await.unwrap().await.unwrap().height, 4);
@@ -68,12 +68,12 @@ async fn pipeline_follows_leader_hint() {
 async fn pipeline_learns_leader_from_forwarded_response() {
     let (follower, follower_address) = start().await;
     let (leader, leader_address) = start().await;
-    follower.streamed.answer(move |_, _| {
-        let mut answer = streamed(written(1)).unwrap();
-        (answer.leader_address, answer.group) = (Some(leader_address.clone()), Some(3));
-        Ok(Some(answer))
+    follower.streamed.reply(move |_, _| {
+        let mut reply = streamed(written(1)).unwrap();
+        (reply.leader_address, reply.group) = (Some(leader_address.clone()), Some(3));
+        Ok(Some(reply))
     });
-    leader.streamed.answer(|_, _| Ok(streamed(written(2))));
+    leader.streamed.reply(|_, _| Ok(streamed(written(2))));
     let client = connect(&[&follower_address]).await;
     let pipeline = client.write_pipeline(PipelineOptions::default());
     assert_eq!(pipeline.submit(VAULT, set("1")).await.unwrap().await.unwrap().height, 1);
@@ -86,7 +86,7 @@ async fn first_write_ends_with(
     second: v1::WriteResponse,
 ) -> (Result<ledger_client::WriteAck, ClientError>, Vec<v1::WriteStreamRequest>) {
     let (node, address) = start().await;
-    node.streamed.answer(move |number, _| match number {
+    node.streamed.reply(move |number, _| match number {
         0 => first(),
         _ => Ok(streamed(second.clone())),
     });
@@ -104,7 +104,7 @@ async fn first_write_ends_with(
 async fn pipeline_retries_with_same_idempotency_key() {
     let unknown = || Ok(streamed_rejection(Code::Unknown, "OUTCOME_UNKNOWN", &[]));
     let broken = || Err(Status::unavailable("gone"));
-    let drained = || Err(refusal(Code::Unavailable, "DRAINING", &[], None));
+    let drained = || Err(rejection(Code::Unavailable, "DRAINING", &[], None));
     let outcomes = [
         first_write_ends_with(unknown, written(5)).await,
         first_write_ends_with(broken, written(5)).await,
@@ -124,7 +124,7 @@ async fn pipeline_reports_unknown_outcome_for_failed_condition_on_retry() {
     use v1::WriteErrorCode::{AlreadyCommitted, KeyExists};
     let unknown = || Ok(streamed_rejection(Code::Unknown, "OUTCOME_UNKNOWN", &[]));
     let broken = || Err(Status::unavailable("gone"));
-    let drained = || Err(refusal(Code::Unavailable, "DRAINING", &[], None));
+    let drained = || Err(rejection(Code::Unavailable, "DRAINING", &[], None));
     let leaderless = || Ok(streamed_rejection(Code::Unavailable, "NO_LEADER", &[]));
     let is_unknown = |outcome: Result<_, ClientError>| outcome.unwrap_err().outcome_unknown();
     assert!(is_unknown(first_write_ends_with(unknown, rejected(KeyExists)).await.0));
@@ -144,7 +144,7 @@ async fn pipeline_reports_unknown_outcome_for_failed_condition_on_retry() {
 #[tokio::test]
 async fn pipeline_blocks_when_window_is_full() {
     let (node, address) = start().await;
-    node.streamed.answer(|number, _| match number {
+    node.streamed.reply(|number, _| match number {
         0..2 => Ok(None),
         _ => Ok(streamed(written(1))),
     });
@@ -173,7 +173,7 @@ async fn pipeline_blocks_when_window_is_full() {
 async fn pipeline_completes_in_flight_writes_after_drop() {
     let (node, address) = start().await;
     *node.streamed.delay.lock() = Duration::from_millis(50);
-    node.streamed.answer(|number, _| match number {
+    node.streamed.reply(|number, _| match number {
         0 => Ok(streamed_rejection(Code::Unavailable, "NO_LEADER", &[])),
         _ => Ok(streamed(written(9))),
     });
@@ -187,12 +187,12 @@ async fn pipeline_completes_in_flight_writes_after_drop() {
 #[tokio::test]
 async fn pipeline_rejects_oversized_write_without_affecting_others() {
     let (node, address) = start().await;
-    node.streamed.answer(|_, message| Ok(streamed(written(number_of(message)))));
+    node.streamed.reply(|_, message| Ok(streamed(written(number_of(message)))));
     let client = connect(&[&address]).await;
     let pipeline = client.write_pipeline(PipelineOptions::default());
     let body = vec![0; REQUEST_BYTES_MAX + 1].into();
-    let refused = pipeline.submit_encoded(VAULT, body).await.unwrap_err();
-    assert!(matches!(refused, ClientError::InvalidInput(_)), "{refused}");
+    let rejected = pipeline.submit_encoded(VAULT, body).await.unwrap_err();
+    assert!(matches!(rejected, ClientError::InvalidInput(_)), "{rejected}");
     assert_eq!(pipeline.submit(VAULT, set("7")).await.unwrap().await.unwrap().height, 7);
     assert_eq!(node.streamed.count(), 1);
 }
@@ -200,8 +200,8 @@ async fn pipeline_rejects_oversized_write_without_affecting_others() {
 #[tokio::test]
 async fn concurrent_writes_switch_to_shared_stream() {
     let (node, address) = start().await;
-    node.streamed.answer(|_, message| Ok(streamed(written(number_of(message)))));
-    node.writes.answer(|_, request| {
+    node.streamed.reply(|_, message| Ok(streamed(written(number_of(message)))));
+    node.writes.reply(|_, request| {
         let Some(v1::operation::Op::SetEntity(set)) = &request.operations[0].op else { panic!() };
         Ok(written(set.key.parse().unwrap()))
     });
@@ -230,10 +230,10 @@ async fn concurrent_writes_switch_to_shared_stream() {
 
 #[tokio::test]
 async fn streamed_write_falls_back_to_unary_when_stream_is_rejected() {
-    for refusal in [Status::unimplemented("no route"), Status::resource_exhausted("no stream")] {
+    for rejection in [Status::unimplemented("no route"), Status::resource_exhausted("no stream")] {
         let (node, address) = start().await;
-        *node.stream_rejection.lock() = Some(refusal);
-        node.writes.answer(|_, _| Ok(written(7)));
+        *node.stream_rejection.lock() = Some(rejection);
+        node.writes.reply(|_, _| Ok(written(7)));
         let mut config = config(&[&address]);
         config.stream_writes_from = 1;
         let client = Client::connect(config).await.unwrap();
@@ -250,11 +250,11 @@ async fn streamed_write_keeps_deadline_and_error_semantics() {
     let mut config = config(&[&address]);
     config.stream_writes_from = 1;
     let client = Client::connect(config).await.unwrap();
-    node.streamed.answer(|_, _| Ok(streamed(rejected(v1::WriteErrorCode::KeyExists))));
+    node.streamed.reply(|_, _| Ok(streamed(rejected(v1::WriteErrorCode::KeyExists))));
     let error = client.write(VAULT, set("1")).await.unwrap_err();
     assert!(matches!(error, ClientError::Rejected(_)), "{error:?}");
     // Without a response, the write fails at the caller's deadline with an unknown outcome.
-    node.streamed.answer(|_, _| Ok(None));
+    node.streamed.reply(|_, _| Ok(None));
     let hurried = client.with_deadline(Duration::from_millis(200));
     let error = hurried.write(VAULT, set("2")).await.unwrap_err();
     assert!(
@@ -275,7 +275,7 @@ async fn streamed_write_keeps_deadline_and_error_semantics() {
 /// A client that sends every write on a stream, and a node that acknowledges them.
 async fn streaming_client() -> (Arc<Node>, Client) {
     let (node, address) = start().await;
-    node.streamed.answer(|_, message| Ok(streamed(written(number_of(message)))));
+    node.streamed.reply(|_, message| Ok(streamed(written(number_of(message)))));
     let mut config = config(&[&address]);
     config.stream_writes_from = 1;
     (node, Client::connect(config).await.unwrap())
@@ -284,7 +284,7 @@ async fn streaming_client() -> (Arc<Node>, Client) {
 #[tokio::test]
 async fn write_with_too_many_operations_bypasses_shared_stream() {
     let (node, client) = streaming_client().await;
-    node.writes.answer(|_, _| Err(Status::invalid_argument("too many operations")));
+    node.writes.reply(|_, _| Err(Status::invalid_argument("too many operations")));
     let operations = (0..=OPERATIONS_MAX).flat_map(|_| set("1")).collect();
     client.write(VAULT, operations).await.unwrap_err();
     assert_eq!(node.streams_opened.load(Ordering::SeqCst), 0);

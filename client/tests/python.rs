@@ -39,8 +39,8 @@ fn rust_outcome(bytes: &[u8], bundle: &TrustBundle) -> FileReport {
     ];
     let lines: Vec<String> = match checked {
         VerifiedProof::Values(values) => {
-            let answers = values.keys.iter().zip(&values.proved.values);
-            answers
+            let replies = values.keys.iter().zip(&values.proved.values);
+            replies
                 .map(|(key, value)| format!("{} {}", hex(key.as_bytes()), shown(value)))
                 .collect()
         }
@@ -86,23 +86,23 @@ fn python_outcomes(python: &Path, state: &Path, files: &[Vec<u8>]) -> Vec<FileRe
         command.arg(path);
     }
     let output = command.output().unwrap();
-    let said = String::from_utf8(output.stdout).unwrap();
+    let printed = String::from_utf8(output.stdout).unwrap();
     assert!(
         matches!(output.status.code(), Some(0 | 1)),
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
     let mut outcomes: Vec<FileReport> = Vec::new();
-    for line in said.lines() {
+    for line in printed.lines() {
         match line {
             "refused" => outcomes.push(None),
             "holds" => outcomes.push(Some(Vec::new())),
-            answer => {
-                outcomes.last_mut().unwrap().as_mut().unwrap().push(answer.trim_end().to_owned());
+            reply => {
+                outcomes.last_mut().unwrap().as_mut().unwrap().push(reply.trim_end().to_owned());
             }
         }
     }
-    assert_eq!(outcomes.len(), files.len(), "{said}");
+    assert_eq!(outcomes.len(), files.len(), "{printed}");
     assert_eq!(output.status.success(), outcomes.iter().all(Option::is_some));
     outcomes
 }
@@ -167,7 +167,7 @@ pub(crate) fn crafted_files(cluster: &Cluster) -> Vec<Vec<u8>> {
 }
 
 /// Corrupted variants of each file: truncated, extended, and with one bit flipped every `stride` bytes.
-pub(crate) fn damaged_files(honest: &[Vec<u8>], stride: usize) -> Vec<Vec<u8>> {
+pub(crate) fn corrupt_files(honest: &[Vec<u8>], stride: usize) -> Vec<Vec<u8>> {
     let mut files = Vec::new();
     for honest in honest {
         files.push(honest[..honest.len() - 1].to_vec());
@@ -194,7 +194,7 @@ async fn python_verifier_matches_library() {
     let honest = Box::pin(honest_files(&address, state.path(), &keys)).await;
     let crafted = crafted_files(&cluster);
     assert!(crafted.iter().all(|file| rust_outcome(file, &bundle()).is_some()));
-    let files = [honest.clone(), crafted, damaged_files(&honest, STRIDE)].concat();
+    let files = [honest.clone(), crafted, corrupt_files(&honest, STRIDE)].concat();
     let expected: Vec<FileReport> =
         files.iter().map(|file| rust_outcome(file, &bundle())).collect();
     let present = |value: &[u8], height: u64| {
@@ -210,14 +210,14 @@ async fn python_verifier_matches_library() {
     assert_eq!(result(5), ["list 01 1".to_owned(), present(b"saved", 2)]);
     assert_eq!(result(6), ["list 016e6f6e65 0"]);
     assert!(expected.iter().filter(|outcome| outcome.is_none()).count() > files.len() / 2);
-    let said = python_outcomes(&python, state.path(), &files);
-    for (number, (said, expected)) in said.iter().zip(&expected).enumerate() {
-        assert_eq!(said, expected, "file {number}");
+    let output = python_outcomes(&python, state.path(), &files);
+    for (number, (output, expected)) in output.iter().zip(&expected).enumerate() {
+        assert_eq!(output, expected, "file {number}");
     }
     // Under a bundle with other keys, every file is rejected.
-    let mut stranger = bundle();
-    stranger.voters[0].public_key = crate::support::chain::node_key_of(9).public_key();
-    write_bundle(&state.path().join("bundle"), &stranger).unwrap();
+    let mut outsider = bundle();
+    outsider.voters[0].public_key = crate::support::chain::node_key_of(9).public_key();
+    write_bundle(&state.path().join("bundle"), &outsider).unwrap();
     let outcomes = python_outcomes(&python, state.path(), &honest);
     assert!(outcomes.iter().all(Option::is_none), "{outcomes:?}");
 }

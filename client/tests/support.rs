@@ -34,25 +34,25 @@ pub const VAULT: VaultRef =
 const QUEUED_MAX: usize = 1_024;
 
 /// Produces the response to the `n`-th request of a method, counting from 0.
-pub type Answer<Q, R> = Box<dyn Fn(usize, &Q) -> Result<R, Status> + Send + Sync>;
+pub type Reply<Q, R> = Box<dyn Fn(usize, &Q) -> Result<R, Status> + Send + Sync>;
 
 /// One mocked method: its recorded requests and its response script.
 pub struct Calls<Q, R> {
     pub seen: Mutex<Vec<Q>>,
-    pub answer: Mutex<Option<Answer<Q, R>>>,
+    pub reply: Mutex<Option<Reply<Q, R>>>,
     pub delay: Mutex<Duration>,
 }
 
 impl<Q, R> Default for Calls<Q, R> {
     fn default() -> Self {
         let delay = Mutex::new(Duration::ZERO);
-        Calls { seen: Mutex::new(Vec::new()), answer: Mutex::new(None), delay }
+        Calls { seen: Mutex::new(Vec::new()), reply: Mutex::new(None), delay }
     }
 }
 
 impl<Q: Clone, R> Calls<Q, R> {
-    pub fn answer(&self, answer: impl Fn(usize, &Q) -> Result<R, Status> + Send + Sync + 'static) {
-        *self.answer.lock() = Some(Box::new(answer));
+    pub fn reply(&self, reply: impl Fn(usize, &Q) -> Result<R, Status> + Send + Sync + 'static) {
+        *self.reply.lock() = Some(Box::new(reply));
     }
 
     pub fn count(&self) -> usize {
@@ -69,8 +69,8 @@ impl<Q: Clone, R> Calls<Q, R> {
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;
         }
-        match &*self.answer.lock() {
-            Some(answer) => answer(number, &request),
+        match &*self.reply.lock() {
+            Some(reply) => reply(number, &request),
             None => Err(Status::unimplemented("the test did not script a response")),
         }
     }
@@ -115,7 +115,7 @@ pub struct Node {
 }
 
 /// Responds to the messages of a stream as scripted, until a response is an error.
-fn answer_each<Q, R>(
+fn reply_each<Q, R>(
     calls: Arc<Calls<Q, Option<R>>>,
     mut inbound: Streaming<Q>,
     finished: impl Fn(&Q, R) -> R + Send + 'static,
@@ -127,13 +127,13 @@ where
     let (sender, receiver) = mpsc::channel(QUEUED_MAX);
     tokio::spawn(async move {
         while let Ok(Some(message)) = inbound.message().await {
-            let answer = match calls.take(message.clone()).await {
+            let reply = match calls.take(message.clone()).await {
                 Ok(None) => continue,
-                Ok(Some(answer)) => Ok(finished(&message, answer)),
+                Ok(Some(reply)) => Ok(finished(&message, reply)),
                 Err(status) => Err(status),
             };
-            let is_end = answer.is_err();
-            if sender.send(answer).await.is_err() || is_end {
+            let is_end = reply.is_err();
+            if sender.send(reply).await.is_err() || is_end {
                 return;
             }
         }
@@ -142,8 +142,8 @@ where
 }
 
 /// Wraps a write response in a stream message.
-pub fn streamed(answer: v1::WriteResponse) -> Option<v1::WriteStreamResponse> {
-    let result = Some(v1::write_stream_response::Result::Answer(answer));
+pub fn streamed(reply: v1::WriteResponse) -> Option<v1::WriteStreamResponse> {
+    let result = Some(v1::write_stream_response::Result::Reply(reply));
     Some(v1::WriteStreamResponse { result, ..v1::WriteStreamResponse::default() })
 }
 
@@ -154,20 +154,20 @@ pub fn streamed_rejection(
     metadata: &[(&str, &str)],
 ) -> Option<v1::WriteStreamResponse> {
     let pairs = metadata.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-    let refusal = v1::Refusal {
+    let rejection = v1::Rejection {
         code: (code as i32).unsigned_abs(),
         reason: reason.to_owned(),
         message: reason.to_lowercase(),
         metadata: pairs.collect(),
-        ..v1::Refusal::default()
+        ..v1::Rejection::default()
     };
-    let result = Some(v1::write_stream_response::Result::Refusal(refusal));
+    let result = Some(v1::write_stream_response::Result::Rejection(rejection));
     Some(v1::WriteStreamResponse { result, ..v1::WriteStreamResponse::default() })
 }
 
 impl Node {
-    fn report<R>(&self, answer: R) -> Response<R> {
-        let mut response = Response::new(answer);
+    fn report<R>(&self, reply: R) -> Response<R> {
+        let mut response = Response::new(reply);
         if let Some((address, shard)) = &*self.reported_leader.lock() {
             let metadata = response.metadata_mut();
             metadata.insert("ledger-leader", address.parse().unwrap());
@@ -235,7 +235,7 @@ pub fn rejected(code: v1::WriteErrorCode) -> v1::WriteResponse {
 }
 
 /// An error status in the format of real nodes.
-pub fn refusal(
+pub fn rejection(
     code: Code,
     reason: &str,
     metadata: &[(&str, &str)],
@@ -253,21 +253,21 @@ pub fn refusal(
 /// Defines RPC handlers that use the named script field of the node; those without one return an error. Written as
 /// `async_trait` would expand them, because it does not process macros.
 macro_rules! calls {
-    ($($name:ident: $request:ident => $answer:ident $(from $answers:ident)?,)*) => {
+    ($($name:ident: $request:ident => $reply:ident $(from $replies:ident)?,)*) => {
         $(fn $name<'life0, 'async_trait>(
             &'life0 self,
             request: Request<v1::$request>,
         ) -> Pin<
-            Box<dyn Future<Output = Result<Response<v1::$answer>, Status>> + Send + 'async_trait>,
+            Box<dyn Future<Output = Result<Response<v1::$reply>, Status>> + Send + 'async_trait>,
         >
         where
             'life0: 'async_trait,
             Self: 'async_trait,
         {
             Box::pin(async move {
-                let refused = Calls::default();
-                let calls = [$(&self.$answers,)? &refused][0];
-                calls.take(request.into_inner()).await.map(|answer| self.report(answer))
+                let rejected = Calls::default();
+                let calls = [$(&self.$replies,)? &rejected][0];
+                calls.take(request.into_inner()).await.map(|reply| self.report(reply))
             })
         })*
     };
@@ -319,14 +319,14 @@ impl Ledger for Node {
         request: Request<Streaming<v1::WriteStreamRequest>>,
     ) -> Result<Response<Self::WriteStreamStream>, Status> {
         self.streams_opened.fetch_add(1, Ordering::SeqCst);
-        if let Some(refusal) = self.stream_rejection.lock().clone() {
-            return Err(refusal);
+        if let Some(rejection) = self.stream_rejection.lock().clone() {
+            return Err(rejection);
         }
         let inbound = request.into_inner();
-        let noted = |message: &v1::WriteStreamRequest, answer: v1::WriteStreamResponse| {
-            v1::WriteStreamResponse { correlation_id: message.correlation_id, ..answer }
+        let noted = |message: &v1::WriteStreamRequest, reply: v1::WriteStreamResponse| {
+            v1::WriteStreamResponse { correlation_id: message.correlation_id, ..reply }
         };
-        Ok(Response::new(answer_each(self.streamed.clone(), inbound, noted)))
+        Ok(Response::new(reply_each(self.streamed.clone(), inbound, noted)))
     }
 
     type ImportBulkStream =
@@ -337,7 +337,7 @@ impl Ledger for Node {
         request: Request<Streaming<v1::ImportBulkRequest>>,
     ) -> Result<Response<Self::ImportBulkStream>, Status> {
         let inbound = request.into_inner();
-        Ok(Response::new(answer_each(self.imports.clone(), inbound, |_, answer| answer)))
+        Ok(Response::new(reply_each(self.imports.clone(), inbound, |_, reply| reply)))
     }
 
     type ExportBulkStream =

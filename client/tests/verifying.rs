@@ -24,7 +24,7 @@ async fn client(address: &str, state: &Path) -> Client {
     Client::connect(verifying(address, state, &bundle())).await.unwrap()
 }
 
-fn refused(error: ClientError) -> VerificationError {
+fn rejected(error: ClientError) -> VerificationError {
     match error {
         ClientError::Verification(error) => *error,
         other => panic!("not a refusal: {other}"),
@@ -38,9 +38,9 @@ async fn verified_get_accepts_honest_response_and_stores_checkpoint() {
     let cluster = Cluster::new();
     cluster.serve(&node);
     let reader = client(&address, state.path()).await;
-    let answer = reader.verified_get(VAULT, &keys(), VerifiedOptions::default()).await.unwrap();
-    let [VerifiedValue::Present { value, .. }, VerifiedValue::Absent] = answer.values() else {
-        panic!("{:?}", answer.values())
+    let reply = reader.verified_get(VAULT, &keys(), VerifiedOptions::default()).await.unwrap();
+    let [VerifiedValue::Present { value, .. }, VerifiedValue::Absent] = reply.values() else {
+        panic!("{:?}", reply.values())
     };
     assert_eq!(value, b"{}");
     assert_eq!(known(state.path(), VAULT).size, 2);
@@ -48,8 +48,8 @@ async fn verified_get_accepts_honest_response_and_stores_checkpoint() {
     cluster.vault.lock().commit(&[(StateKey::entity("config"), b"new".to_vec())]);
     // A second client loads the checkpoint that the first one stored.
     let reader = client(&address, state.path()).await;
-    let answer = reader.verified_get(VAULT, &keys()[..1], VerifiedOptions::default()).await;
-    assert_eq!(answer.unwrap().into_single_value().unwrap(), b"new");
+    let reply = reader.verified_get(VAULT, &keys()[..1], VerifiedOptions::default()).await;
+    assert_eq!(reply.unwrap().into_single_value().unwrap(), b"new");
     assert_eq!(known(state.path(), VAULT).size, 3);
     let seen = node.verified.seen.lock();
     let last = seen.last().unwrap();
@@ -79,40 +79,40 @@ async fn verified_get_rejects_tampered_response() {
     reader.verified_get(VAULT, &keys(), VerifiedOptions::default()).await.unwrap();
     cluster.vault.lock().commit(&[(StateKey::entity("config"), b"honest".to_vec())]);
     let honest = cluster.clone();
-    node.verified.answer(move |_, request| {
-        let mut answer = honest.answer(request);
-        let mut read = VerifiedRead::decode(&answer.package).unwrap();
+    node.verified.reply(move |_, request| {
+        let mut reply = honest.reply(request);
+        let mut read = VerifiedRead::decode(&reply.package).unwrap();
         if let Some(value) = &mut read.items[0].value {
             value[0] ^= 1;
         }
-        answer.package = read.encode();
-        Ok(answer)
+        reply.package = read.encode();
+        Ok(reply)
     });
     let error = reader.verified_get(VAULT, &keys(), VerifiedOptions::default()).await.unwrap_err();
-    let error = refused(error);
+    let error = rejected(error);
     let expected = VerifyError::ValueMismatch { index: 0 };
-    assert!(matches!(error, VerificationError::Refused(error) if error == expected));
+    assert!(matches!(error, VerificationError::Rejected(error) if error == expected));
     assert_eq!(known(state.path(), VAULT).size, 2);
     // Trailing bytes, the response to another request, and an empty response.
     let honest = cluster.clone();
-    node.verified.answer(move |number, request| {
-        let mut answer = honest.answer(request);
+    node.verified.reply(move |number, request| {
+        let mut reply = honest.reply(request);
         match number % 3 {
-            0 => answer.package.push(0),
+            0 => reply.package.push(0),
             1 => {
                 let other = v1::VerifiedGetRequest { keys: Vec::new(), ..request.clone() };
                 let keys = [StateKey::entity("x"), StateKey::entity("y")];
                 let wire = ledger_proto::convert::reads::wire_verified_key;
                 let keys = keys.iter().filter_map(wire).collect();
-                answer = honest.answer(&v1::VerifiedGetRequest { keys, ..other });
+                reply = honest.reply(&v1::VerifiedGetRequest { keys, ..other });
             }
-            _ => answer.package.clear(),
+            _ => reply.package.clear(),
         }
-        Ok(answer)
+        Ok(reply)
     });
     for _ in 0..3 {
-        let answer = reader.verified_get(VAULT, &keys(), VerifiedOptions::default()).await;
-        assert!(matches!(refused(answer.unwrap_err()), VerificationError::Refused(_)));
+        let reply = reader.verified_get(VAULT, &keys(), VerifiedOptions::default()).await;
+        assert!(matches!(rejected(reply.unwrap_err()), VerificationError::Rejected(_)));
     }
     assert_eq!(known(state.path(), VAULT).size, 2);
 }
@@ -159,8 +159,8 @@ async fn trust_on_first_use_pins_bundle_and_rejects_others() {
         other.voters[0].public_key = [9; 32];
         show_bundles(&node, 0, vec![other.encode()]);
         let reader = Client::connect(settings.clone()).await.unwrap();
-        let answer = reader.verified_get(VAULT, &keys(), VerifiedOptions::default()).await;
-        match refused(answer.unwrap_err()) {
+        let reply = reader.verified_get(VAULT, &keys(), VerifiedOptions::default()).await;
+        match rejected(reply.unwrap_err()) {
             VerificationError::TrustSuperseded { pinned: 1, offered: 2 } => assert!(superseded),
             VerificationError::TrustChanged { pinned: 1, offered: 1 } => assert!(!superseded),
             other => panic!("{other}"),
@@ -179,8 +179,8 @@ async fn checkpoints_are_persisted_unless_disabled() {
     let mut settings = ClientConfig::verifying(vec![address], &file, &remembering);
     let read = async |settings: &ClientConfig| {
         let reader = Client::connect(settings.clone()).await?;
-        let answer = reader.verified_get(VAULT, &keys(), VerifiedOptions::default()).await?;
-        Ok::<u64, ClientError>(answer.proved.block.checkpoint.size)
+        let reply = reader.verified_get(VAULT, &keys(), VerifiedOptions::default()).await?;
+        Ok::<u64, ClientError>(reply.proved.block.checkpoint.size)
     };
     cluster.vault.lock().commit(&[(StateKey::entity("config"), b"next".to_vec())]);
     assert_eq!(read(&settings).await.unwrap(), 3);
@@ -258,8 +258,8 @@ async fn pinned_bundle_rotates_when_system_voters_change() {
         assert_eq!(read_bundle(&pinned).unwrap(), Some(bundle()));
     }
     links(vec![link]);
-    let answer = read().await.unwrap();
-    assert!(matches!(answer.values(), [VerifiedValue::Present { .. }]), "{:?}", answer.values());
+    let reply = read().await.unwrap();
+    assert!(matches!(reply.values(), [VerifiedValue::Present { .. }]), "{:?}", reply.values());
     assert_eq!(*reader.trust_bundle().await.unwrap(), second);
     assert_eq!(read_bundle(&pinned).unwrap(), Some(second));
 }
@@ -290,7 +290,7 @@ async fn linked_bundle_with_lower_threshold_is_rejected() {
         // A majority of the voters of the first bundle signs it.
         let link = cluster.system.lock().read(&[key], None).encode();
         let first_bytes = first.encode();
-        node.bundles.answer(move |_, request| {
+        node.bundles.reply(move |_, request| {
             let bundles = match request.from_sequence {
                 0 => vec![first_bytes.clone(), link.clone()],
                 1 => vec![link.clone()],
@@ -307,10 +307,10 @@ async fn linked_bundle_with_lower_threshold_is_rejected() {
             settings.trust = trust.clone();
             settings.state_dir = Some(state.path().to_owned());
             let reader = Client::connect(settings).await.unwrap();
-            let answer = reader.verified_get(VAULT, &keys(), VerifiedOptions::default()).await;
+            let reply = reader.verified_get(VAULT, &keys(), VerifiedOptions::default()).await;
             let expected = VerifyError::LoweredRule { sequence: 2 };
-            match refused(answer.unwrap_err()) {
-                VerificationError::Refused(error) => assert_eq!(error, expected, "{trust:?}"),
+            match rejected(reply.unwrap_err()) {
+                VerificationError::Rejected(error) => assert_eq!(error, expected, "{trust:?}"),
                 other => panic!("{trust:?}: {other}"),
             }
             assert_eq!(read_bundle(&pinned).unwrap().as_ref(), Some(&first));
@@ -325,19 +325,19 @@ async fn concurrent_readers_store_newest_checkpoint() {
     let cluster = Cluster::new();
     let serving = cluster.clone();
     cluster.serve(&node);
-    node.verified.answer(move |_, request| {
+    node.verified.reply(move |_, request| {
         if request.namespace_id != Some(v1::NamespaceId { id: 0 }) {
             serving.vault.lock().commit(&[(StateKey::entity("config"), b"next".to_vec())]);
         }
-        Ok(serving.answer(request))
+        Ok(serving.reply(request))
     });
     let reader = client(&address, state.path()).await;
     let mut tasks = tokio::task::JoinSet::new();
     for _ in 0..12 {
         let reader = reader.clone();
         tasks.spawn(async move {
-            let answer = reader.verified_get(VAULT, &keys(), VerifiedOptions::default()).await;
-            answer.unwrap().proved.block.checkpoint.size
+            let reply = reader.verified_get(VAULT, &keys(), VerifiedOptions::default()).await;
+            reply.unwrap().proved.block.checkpoint.size
         });
     }
     let mut largest = 0;

@@ -1,6 +1,6 @@
 //! A watch returns every block once and in order, whatever happens to its streams.
 
-use crate::support::{Announcements, VAULT, connect, refusal, start};
+use crate::support::{Announcements, VAULT, connect, rejection, start};
 use ledger_client::{ClientError, Reason};
 use ledger_proto::v1;
 use tonic::{Code, Status};
@@ -18,7 +18,7 @@ fn block(height: u64) -> Result<v1::BlockAnnouncement, Status> {
 #[tokio::test]
 async fn watch_resumes_without_gaps_or_duplicates() {
     let (node, address) = start().await;
-    node.watches.answer(|number, request| {
+    node.watches.reply(|number, request| {
         let start = request.start_height;
         Ok(match number {
             // Breaks after three blocks.
@@ -27,7 +27,7 @@ async fn watch_resumes_without_gaps_or_duplicates() {
                     block(1),
                     block(2),
                     block(3),
-                    Err(refusal(Code::Unavailable, "DRAINING", &[], None)),
+                    Err(rejection(Code::Unavailable, "DRAINING", &[], None)),
                 ],
                 ends: true,
             },
@@ -53,7 +53,7 @@ async fn watch_resumes_without_gaps_or_duplicates() {
 #[tokio::test]
 async fn watch_fails_on_persistent_gap() {
     let (node, address) = start().await;
-    node.watches.answer(|_, request| {
+    node.watches.reply(|_, request| {
         let items = vec![block(request.start_height + 1)];
         Ok(Announcements { items, ends: false })
     });
@@ -65,7 +65,7 @@ async fn watch_fails_on_persistent_gap() {
 #[tokio::test]
 async fn watch_fails_on_non_retryable_error() {
     let (node, address) = start().await;
-    node.watches.answer(|_, _| Err(refusal(Code::NotFound, "VAULT_NOT_FOUND", &[], None)));
+    node.watches.reply(|_, _| Err(rejection(Code::NotFound, "VAULT_NOT_FOUND", &[], None)));
     let client = connect(&[&address]).await;
     let error = client.watch_blocks(VAULT, 1).next().await.unwrap_err();
     assert_eq!(error.reason(), Some(&Reason::VaultNotFound));

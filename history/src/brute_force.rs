@@ -3,7 +3,7 @@
 //! It is the test oracle for the real checker on tiny histories, so it shares no code with it and is deliberately not
 //! optimized.
 
-use crate::record::{Answer, Call, Operation, Outcome};
+use crate::record::{Reply, Call, Operation, Outcome};
 
 /// Maximum number of operations: the cost is 8! orders times the subsets of unknown operations.
 pub const OPERATIONS_MAX: usize = 8;
@@ -30,14 +30,14 @@ fn some_order(left: &[&Operation], held: Option<&[u8]>) -> bool {
         let next = left[place];
         let mut rest = left.to_vec();
         rest.remove(place);
-        let (answer, then) = perform(&next.call, held);
+        let (reply, then) = perform(&next.call, held);
         match &next.outcome {
             Outcome::Failed => unreachable!("failed operations were filtered out"),
             Outcome::Unknown => {
                 some_order(&rest, held) || (may_be_first(next, &rest) && some_order(&rest, then))
             }
-            Outcome::Done { answer: given, .. } => {
-                may_be_first(next, &rest) && same(&answer, given) && some_order(&rest, then)
+            Outcome::Done { reply: given, .. } => {
+                may_be_first(next, &rest) && same(&reply, given) && some_order(&rest, then)
             }
         }
     })
@@ -52,22 +52,22 @@ fn may_be_first(next: &Operation, rest: &[&Operation]) -> bool {
 }
 
 /// Executes a call on a register with value `held`. Returns the response and the new value.
-fn perform<'a>(call: &'a Call, held: Option<&'a [u8]>) -> (Answer, Option<&'a [u8]>) {
-    let written = Answer::Written { height: 0 };
+fn perform<'a>(call: &'a Call, held: Option<&'a [u8]>) -> (Reply, Option<&'a [u8]>) {
+    let written = Reply::Written { height: 0 };
     match call {
-        Call::Read => (Answer::Value(held.map(<[u8]>::to_vec)), held),
+        Call::Read => (Reply::Value(held.map(<[u8]>::to_vec)), held),
         Call::Delete => (written, None),
         Call::Set(value) => (written, Some(value)),
         Call::Create(value) if held.is_none() => (written, Some(value)),
         Call::Replace { expected, value } if held == Some(expected) => (written, Some(value)),
-        Call::Create(_) | Call::Replace { .. } => (Answer::ConditionFailed, held),
+        Call::Create(_) | Call::Replace { .. } => (Reply::ConditionFailed, held),
     }
 }
 
 /// Compares two responses, ignoring heights, which a register does not model.
-fn same(expected: &Answer, given: &Answer) -> bool {
+fn same(expected: &Reply, given: &Reply) -> bool {
     match (expected, given) {
-        (Answer::Written { .. }, Answer::Written { .. }) => true,
+        (Reply::Written { .. }, Reply::Written { .. }) => true,
         (expected, given) => expected == given,
     }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use ledger_types::VaultRef;
 use thiserror::Error;
 
-use crate::record::{Answer, Call, Operation, Outcome};
+use crate::record::{Reply, Call, Operation, Outcome};
 
 /// One write in a vault's chain.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -36,7 +36,7 @@ pub enum ChainFinding {
         heights: Vec<u64>,
     },
     #[error("rejected write: {operation} is in block {found}")]
-    Refused {
+    Rejected {
         /// The operation, which failed or whose condition did not hold.
         operation: Operation,
         found: u64,
@@ -117,16 +117,16 @@ fn check_places(operation: &Operation, heights: Vec<u64>) -> Option<ChainFinding
     let operation = operation.clone();
     let first = heights.first().copied();
     match (&operation.outcome, first) {
-        (Outcome::Done { answer: Answer::Written { .. }, .. }, None) => {
+        (Outcome::Done { reply: Reply::Written { .. }, .. }, None) => {
             Some(ChainFinding::Lost { operation })
         }
         (_, None) => None,
-        (Outcome::Failed, Some(found)) => Some(ChainFinding::Refused { operation, found }),
-        (Outcome::Done { answer: Answer::ConditionFailed | Answer::Value(_), .. }, Some(found)) => {
-            Some(ChainFinding::Refused { operation, found })
+        (Outcome::Failed, Some(found)) => Some(ChainFinding::Rejected { operation, found }),
+        (Outcome::Done { reply: Reply::ConditionFailed | Reply::Value(_), .. }, Some(found)) => {
+            Some(ChainFinding::Rejected { operation, found })
         }
         (_, Some(_)) if heights.len() > 1 => Some(ChainFinding::Duplicate { operation, heights }),
-        (Outcome::Done { answer: Answer::Written { height }, .. }, Some(found)) => {
+        (Outcome::Done { reply: Reply::Written { height }, .. }, Some(found)) => {
             (*height != found).then_some(ChainFinding::Misplaced { operation, found })
         }
         (Outcome::Unknown, Some(_)) => None,
@@ -144,7 +144,7 @@ fn check_deletes(operations: &[&Operation], chain: &[ChainWrite]) -> Vec<ChainFi
     for operation in operations.iter().filter(|operation| operation.call == Call::Delete) {
         let heights = unexplained.entry(&operation.key).or_default();
         match &operation.outcome {
-            Outcome::Done { answer: Answer::Written { height }, .. } => {
+            Outcome::Done { reply: Reply::Written { height }, .. } => {
                 match heights.iter().position(|found| found == height) {
                     Some(place) => _ = heights.remove(place),
                     None => findings.push(ChainFinding::Lost { operation: (*operation).clone() }),
@@ -170,7 +170,7 @@ fn check_deletes(operations: &[&Operation], chain: &[ChainWrite]) -> Vec<ChainFi
 fn check_time(operations: &[&Operation]) -> Vec<ChainFinding> {
     let mut over: Vec<(u64, u64, &Operation)> = Vec::new();
     for &operation in operations {
-        if let Outcome::Done { returned_ns, answer: Answer::Written { height } } = operation.outcome
+        if let Outcome::Done { returned_ns, reply: Reply::Written { height } } = operation.outcome
         {
             over.push((returned_ns, height, operation));
         }

@@ -19,7 +19,7 @@ use std::fmt;
 use ledger_types::VaultRef;
 use thiserror::Error;
 
-use crate::record::{Answer, Call, Operation, Outcome};
+use crate::record::{Reply, Call, Operation, Outcome};
 use search::{Budget, SearchOutcome, Step};
 
 /// Default budget. Enough for tens of thousands of operations by ten clients, with hundreds per key. Exhausting it
@@ -175,11 +175,11 @@ fn decide<'a>(mut keys: Vec<Key<'a>>, budget: &mut Budget) -> (Vec<Key<'a>>, Vec
 
 /// True if an operation's record is well-formed.
 fn is_possible(operation: &Operation) -> bool {
-    let Outcome::Done { returned_ns, answer } = &operation.outcome else { return true };
-    let fits = match (&operation.call, answer) {
-        (Call::Read, answer) => matches!(answer, Answer::Value(_)),
-        (Call::Set(_) | Call::Delete, answer) => matches!(answer, Answer::Written { .. }),
-        (Call::Create(_) | Call::Replace { .. }, answer) => !matches!(answer, Answer::Value(_)),
+    let Outcome::Done { returned_ns, reply } = &operation.outcome else { return true };
+    let fits = match (&operation.call, reply) {
+        (Call::Read, reply) => matches!(reply, Reply::Value(_)),
+        (Call::Set(_) | Call::Delete, reply) => matches!(reply, Reply::Written { .. }),
+        (Call::Create(_) | Call::Replace { .. }, reply) => !matches!(reply, Reply::Value(_)),
     };
     fits && *returned_ns >= operation.invoked_ns
 }

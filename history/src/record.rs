@@ -46,7 +46,7 @@ pub enum Outcome {
     Done {
         /// When the response arrived.
         returned_ns: u64,
-        answer: Answer,
+        reply: Reply,
     },
     /// The operation definitely had no effect and never will.
     Failed,
@@ -57,7 +57,7 @@ pub enum Outcome {
 /// A node's response.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "fields are named after what they hold")]
-pub enum Answer {
+pub enum Reply {
     /// A write took effect in this block.
     Written { height: u64 },
     /// A condition did not hold; nothing was written.
@@ -107,11 +107,11 @@ impl fmt::Display for Operation {
         match &self.outcome {
             Outcome::Failed => write!(f, "failed"),
             Outcome::Unknown => write!(f, "outcome unknown"),
-            Outcome::Done { returned_ns, answer } => match answer {
-                Answer::Written { height } => write!(f, "written in block {height}"),
-                Answer::ConditionFailed => write!(f, "condition failed"),
-                Answer::Value(None) => write!(f, "absent"),
-                Answer::Value(Some(value)) => write!(f, "saw {}", value.escape_ascii()),
+            Outcome::Done { returned_ns, reply } => match reply {
+                Reply::Written { height } => write!(f, "written in block {height}"),
+                Reply::ConditionFailed => write!(f, "condition failed"),
+                Reply::Value(None) => write!(f, "absent"),
+                Reply::Value(Some(value)) => write!(f, "saw {}", value.escape_ascii()),
             }
             .and_then(|()| write!(f, " at {returned_ns} ns")),
         }

@@ -129,8 +129,8 @@ pub enum VerifyError {
     OtherHeight { wanted: u64, offered: u64 },
     #[error("checkpoint ends at height {offered}, below the minimum height {min_height}")]
     TooOld { min_height: u64, offered: u64 },
-    #[error("response has {answered} keys, but {asked} were requested")]
-    ItemCount { asked: usize, answered: usize },
+    #[error("response has {replied} keys, but {requested} were requested")]
+    ItemCount { requested: usize, replied: usize },
     #[error("invalid proof of key {index}: {error}")]
     Key { index: usize, error: ProofError },
     #[error("key {index} is present but has no value")]

@@ -32,7 +32,7 @@ pub fn follow_link(bundle: &TrustBundle, link: &VerifiedRead) -> Result<TrustBun
 pub fn system_entity(
     bundle: &TrustBundle,
     key: &str,
-    answer: &VerifiedRead,
+    reply: &VerifiedRead,
 ) -> Result<Option<Vec<u8>>, VerifyError> {
     let origin = log_origin(bundle, VaultRef::SYSTEM, bundle.system_log_epoch);
     let key = StateKey::entity(key);
@@ -40,7 +40,7 @@ pub fn system_entity(
     let request = ReadRequest { origin: &origin, at, keys: std::slice::from_ref(&key) };
     let voters = [bundle.system_voters()];
     let trust = Trust { bundle, voters: &voters, times: TimeRule::Any, memory: None };
-    match answer.verify(&request, &trust, None)?.values.pop() {
+    match reply.verify(&request, &trust, None)?.values.pop() {
         Some(VerifiedValue::Present { value, .. }) => Ok(Some(value)),
         _ => Ok(None),
     }

@@ -360,9 +360,9 @@ mod tests {
     fn reader_rejects_unknown_version() {
         let rest = Reader::versioned(&[1, 7], 1, "v").and_then(|mut reader| reader.u8("a"));
         assert_eq!(rest, Ok(7));
-        let refused = |bytes| Reader::versioned(bytes, 1, "v").err();
-        assert_eq!(refused(&[2, 7]), Some(DecodeError::UnknownValue { field: "v", value: 2 }));
-        assert_eq!(refused(&[]), Some(DecodeError::Truncated { field: "v" }));
+        let rejected = |bytes| Reader::versioned(bytes, 1, "v").err();
+        assert_eq!(rejected(&[2, 7]), Some(DecodeError::UnknownValue { field: "v", value: 2 }));
+        assert_eq!(rejected(&[]), Some(DecodeError::Truncated { field: "v" }));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! The encoding is canonical, because the initial members compare genesis records byte by byte.
 //!
 //! Version 1: `version u8 ‖ cluster id 16 ‖ founded_at_ns u64 ‖ domain (u16 len) ‖ founder count u8 ‖
-//! founders`, founders strictly ascending by name, each `name (u16 len) ‖ store id 16 ‖ public key 32 ‖ address (u16
+//! founders`, initial_members strictly ascending by name, each `name (u16 len) ‖ store id 16 ‖ public key 32 ‖ address (u16
 //! len) ‖ zone (u16 len)`. Integers are big-endian.
 
 use ledger_types::limits::NAME_BYTES_MAX;
@@ -13,7 +13,7 @@ use crate::encoding::{DecodeError, Reader, Writer};
 use crate::system_entity::ADDRESS_BYTES_MAX;
 
 /// Maximum number of initial members.
-pub const FOUNDERS_MAX: usize = 7;
+pub const INITIAL_MEMBERS_MAX: usize = 7;
 /// Maximum size of an encoded genesis in bytes.
 pub const PROMISE_BYTES_MAX: usize = 8 * 1024;
 
@@ -23,7 +23,7 @@ const INITIAL_MEMBER_BYTES_MIN: usize = 2 + 1 + 16 + 32 + 2 + 1 + 2;
 
 /// An initial member of the cluster, or a candidate during bootstrap.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Founder {
+pub struct InitialMember {
     /// Configured node name.
     pub name: String,
     /// ID of the member's data directory.
@@ -36,7 +36,7 @@ pub struct Founder {
     pub zone: String,
 }
 
-impl Founder {
+impl InitialMember {
     /// Checks the fields against the rules for metadata entities.
     pub fn check(&self) -> Result<(), DecodeError> {
         name("founder name", &self.name)?;
@@ -61,8 +61,8 @@ pub fn is_address(text: &str) -> bool {
 pub struct GenesisPromise {
     cluster: ClusterId,
     domain: String,
-    founded_at_ns: u64,
-    founders: Vec<Founder>,
+    bootstrapped_at_ns: u64,
+    initial_members: Vec<InitialMember>,
 }
 
 impl GenesisPromise {
@@ -71,10 +71,10 @@ impl GenesisPromise {
     pub fn new(
         cluster: ClusterId,
         domain: String,
-        founded_at_ns: u64,
-        founders: Vec<Founder>,
+        bootstrapped_at_ns: u64,
+        initial_members: Vec<InitialMember>,
     ) -> Result<GenesisPromise, DecodeError> {
-        let promise = GenesisPromise { cluster, domain, founded_at_ns, founders };
+        let promise = GenesisPromise { cluster, domain, bootstrapped_at_ns, initial_members };
         promise.check()?;
         Ok(promise)
     }
@@ -90,33 +90,33 @@ impl GenesisPromise {
     }
 
     /// When the genesis was created, in Unix nanoseconds: the time of `_system`'s first header.
-    pub fn founded_at_ns(&self) -> u64 {
-        self.founded_at_ns
+    pub fn bootstrapped_at_ns(&self) -> u64 {
+        self.bootstrapped_at_ns
     }
 
     /// The initial members, ascending by name. The one at index `i` has node ID and replica ID `i + 1`.
-    pub fn founders(&self) -> &[Founder] {
-        &self.founders
+    pub fn initial_members(&self) -> &[InitialMember] {
+        &self.initial_members
     }
 
     /// The initial member that created the genesis, and the only one that may drive its adoption.
-    pub fn proposer(&self) -> &Founder {
-        &self.founders[0]
+    pub fn proposer(&self) -> &InitialMember {
+        &self.initial_members[0]
     }
 
     /// The node ID of the initial member with this store; `None` if there is none.
     pub fn node_of(&self, store: StoreId) -> Option<NodeId> {
-        let place = self.founders.iter().position(|founder| founder.store == store)?;
+        let place = self.initial_members.iter().position(|initial_member| initial_member.store == store)?;
         Some(NodeId(place as u64 + 1))
     }
 
     /// Every initial member with its node ID and the ID of its `_system` replica.
-    pub fn numbered(&self) -> impl Iterator<Item = (NodeId, ReplicaId, &Founder)> {
-        let number = |(place, founder)| {
+    pub fn numbered(&self) -> impl Iterator<Item = (NodeId, ReplicaId, &InitialMember)> {
+        let number = |(place, initial_member)| {
             let number = place as u64 + 1;
-            (NodeId(number), ReplicaId(number), founder)
+            (NodeId(number), ReplicaId(number), initial_member)
         };
-        self.founders.iter().enumerate().map(number)
+        self.initial_members.iter().enumerate().map(number)
     }
 
     /// Returns the canonical encoding of the genesis record.
@@ -125,15 +125,15 @@ impl GenesisPromise {
         let mut out = Writer::new(&mut bytes);
         out.u8(VERSION);
         out.raw(&self.cluster.0);
-        out.u64(self.founded_at_ns);
+        out.u64(self.bootstrapped_at_ns);
         out.bytes_u16(self.domain.as_bytes());
-        out.u8(u8::try_from(self.founders.len()).expect("checked: at most FOUNDERS_MAX"));
-        for founder in &self.founders {
-            out.bytes_u16(founder.name.as_bytes());
-            out.raw(&founder.store.0);
-            out.raw(&founder.public_key);
-            out.bytes_u16(founder.address.as_bytes());
-            out.bytes_u16(founder.zone.as_bytes());
+        out.u8(u8::try_from(self.initial_members.len()).expect("checked: at most FOUNDERS_MAX"));
+        for initial_member in &self.initial_members {
+            out.bytes_u16(initial_member.name.as_bytes());
+            out.raw(&initial_member.store.0);
+            out.raw(&initial_member.public_key);
+            out.bytes_u16(initial_member.address.as_bytes());
+            out.bytes_u16(initial_member.zone.as_bytes());
         }
         assert!(bytes.len() <= PROMISE_BYTES_MAX, "the bounds of the fields keep a genesis small");
         bytes
@@ -143,12 +143,12 @@ impl GenesisPromise {
     pub fn decode(bytes: &[u8]) -> Result<GenesisPromise, DecodeError> {
         let mut reader = Reader::versioned(bytes, VERSION, "genesis version")?;
         let cluster = ClusterId(reader.array("cluster id")?);
-        let founded_at_ns = reader.u64("founding time")?;
+        let bootstrapped_at_ns = reader.u64("founding time")?;
         let domain = reader.text_u16("cluster domain", NAME_BYTES_MAX)?.to_owned();
         let count = usize::from(reader.u8("founder count")?);
-        let limits = (FOUNDERS_MAX, INITIAL_MEMBER_BYTES_MIN);
-        let founders = reader.list("founder count", count, limits, |reader| {
-            Ok(Founder {
+        let limits = (INITIAL_MEMBERS_MAX, INITIAL_MEMBER_BYTES_MIN);
+        let initial_members = reader.list("founder count", count, limits, |reader| {
+            Ok(InitialMember {
                 name: reader.text_u16("founder name", NAME_BYTES_MAX)?.to_owned(),
                 store: StoreId(reader.array("founder store")?),
                 public_key: reader.array("founder key")?,
@@ -157,30 +157,30 @@ impl GenesisPromise {
             })
         })?;
         reader.finish()?;
-        GenesisPromise::new(cluster, domain, founded_at_ns, founders)
+        GenesisPromise::new(cluster, domain, bootstrapped_at_ns, initial_members)
     }
 
     fn check(&self) -> Result<(), DecodeError> {
         name("cluster domain", &self.domain)?;
         let field = "founder count";
-        if self.founders.is_empty() {
+        if self.initial_members.is_empty() {
             return Err(DecodeError::invalid(field, "is zero"));
         }
-        if self.founders.len() > FOUNDERS_MAX {
-            let len = self.founders.len();
-            return Err(DecodeError::TooLong { field, len, max: FOUNDERS_MAX });
+        if self.initial_members.len() > INITIAL_MEMBERS_MAX {
+            let len = self.initial_members.len();
+            return Err(DecodeError::TooLong { field, len, max: INITIAL_MEMBERS_MAX });
         }
-        for founder in &self.founders {
-            founder.check()?;
+        for initial_member in &self.initial_members {
+            initial_member.check()?;
         }
-        if !self.founders.is_sorted_by(|low, high| low.name < high.name) {
+        if !self.initial_members.is_sorted_by(|low, high| low.name < high.name) {
             return Err(DecodeError::invalid("founders", "are not strictly ascending by name"));
         }
-        for (place, founder) in self.founders.iter().enumerate() {
-            let shares = |other: &Founder| {
-                other.store == founder.store || other.public_key == founder.public_key
+        for (place, initial_member) in self.initial_members.iter().enumerate() {
+            let shares = |other: &InitialMember| {
+                other.store == initial_member.store || other.public_key == initial_member.public_key
             };
-            if self.founders[..place].iter().any(shares) {
+            if self.initial_members[..place].iter().any(shares) {
                 return Err(DecodeError::invalid("founders", "share a store or a key"));
             }
         }
@@ -198,8 +198,8 @@ mod tests {
 
     use super::*;
 
-    fn founder(name: &str, number: u8) -> Founder {
-        Founder {
+    fn initial_member(name: &str, number: u8) -> InitialMember {
+        InitialMember {
             name: name.to_owned(),
             store: StoreId([number; 16]),
             public_key: [number; 32],
@@ -209,10 +209,10 @@ mod tests {
     }
 
     fn two() -> GenesisPromise {
-        let mut founders = vec![founder("a", 1), founder("b", 2)];
-        founders[1].zone = "z1".to_owned();
+        let mut initial_members = vec![initial_member("a", 1), initial_member("b", 2)];
+        initial_members[1].zone = "z1".to_owned();
         let domain = "d.ledger".to_owned();
-        GenesisPromise::new(ClusterId([0xc1; 16]), domain, 0x0102, founders).expect("valid")
+        GenesisPromise::new(ClusterId([0xc1; 16]), domain, 0x0102, initial_members).expect("valid")
     }
 
     #[test]
@@ -251,17 +251,17 @@ mod tests {
 
     #[test]
     fn genesis_requires_distinct_sorted_members() {
-        let make = |founders| GenesisPromise::new(ClusterId([1; 16]), "d".to_owned(), 1, founders);
+        let make = |initial_members| GenesisPromise::new(ClusterId([1; 16]), "d".to_owned(), 1, initial_members);
         assert!(make(vec![]).is_err());
-        assert!(make(vec![founder("b", 1), founder("a", 2)]).is_err());
-        assert!(make(vec![founder("a", 1), founder("a", 2)]).is_err());
-        assert!(make(vec![founder("a", 1), founder("b", 1)]).is_err());
-        let mut bad = founder("a", 1);
+        assert!(make(vec![initial_member("b", 1), initial_member("a", 2)]).is_err());
+        assert!(make(vec![initial_member("a", 1), initial_member("a", 2)]).is_err());
+        assert!(make(vec![initial_member("a", 1), initial_member("b", 1)]).is_err());
+        let mut bad = initial_member("a", 1);
         bad.address = "a b".to_owned();
         assert!(make(vec![bad]).is_err());
         let domain = "D".to_owned();
-        assert!(GenesisPromise::new(ClusterId([1; 16]), domain, 1, vec![founder("a", 1)]).is_err());
-        let genesis = make(vec![founder("a", 9), founder("b", 3)]).expect("valid");
+        assert!(GenesisPromise::new(ClusterId([1; 16]), domain, 1, vec![initial_member("a", 1)]).is_err());
+        let genesis = make(vec![initial_member("a", 9), initial_member("b", 3)]).expect("valid");
         assert_eq!(genesis.node_of(StoreId([3; 16])), Some(NodeId(2)));
         assert_eq!(genesis.node_of(StoreId([4; 16])), None);
     }
@@ -288,20 +288,20 @@ mod tests {
 
     #[test]
     fn genesis_round_trips_at_maximum_size_and_rejects_extra_member() {
-        let long = |place: u8| Founder {
+        let long = |place: u8| InitialMember {
             name: format!("{place}{}", "n".repeat(NAME_BYTES_MAX - 1)),
             address: "a".repeat(ADDRESS_BYTES_MAX),
             zone: "z".repeat(NAME_BYTES_MAX),
-            ..founder("x", place)
+            ..initial_member("x", place)
         };
         let domain = "d".repeat(NAME_BYTES_MAX);
         let make = |count: u8| {
-            let founders = (1..=count).map(long).collect();
-            GenesisPromise::new(ClusterId([1; 16]), domain.clone(), u64::MAX, founders)
+            let initial_members = (1..=count).map(long).collect();
+            GenesisPromise::new(ClusterId([1; 16]), domain.clone(), u64::MAX, initial_members)
         };
         let largest = make(7).expect("valid");
         assert_eq!(GenesisPromise::decode(&largest.encode()), Ok(largest));
         let field = "founder count";
-        assert_eq!(make(8), Err(DecodeError::TooLong { field, len: 8, max: FOUNDERS_MAX }));
+        assert_eq!(make(8), Err(DecodeError::TooLong { field, len: 8, max: INITIAL_MEMBERS_MAX }));
     }
 }

@@ -116,10 +116,10 @@ mod tests {
         assert_eq!(decide(4, 9), Ok(Decision::Wait));
         assert_eq!(decide(5, 1), Ok(Decision::Sign));
         assert_eq!(decide(5, 2), Ok(Decision::Contradiction));
-        let grown = |answer: bool| {
+        let grown = |reply: bool| {
             may_sign(Some(&record), &checkpoint(6, 2), |size, root| {
                 assert_eq!((size, *root), (5, Digest([1; 32])));
-                Ok(answer)
+                Ok(reply)
             })
         };
         assert_eq!(grown(true), Ok(Decision::SignAfterRecording));

@@ -184,9 +184,9 @@ mod tests {
                 assert!(read(&bytes[..end]).is_err(), "cut at {end}");
             }
             for bit in 8 * HEADER_LEN..8 * bytes.len() {
-                let mut damaged = bytes.clone();
-                damaged[bit / 8] ^= 1 << (bit % 8);
-                assert!(read(&damaged).is_err(), "bit {bit}");
+                let mut corrupt = bytes.clone();
+                corrupt[bit / 8] ^= 1 << (bit % 8);
+                assert!(read(&corrupt).is_err(), "bit {bit}");
             }
         }
     }

@@ -52,7 +52,7 @@ const BY_INDEX: u8 = 2;
 pub enum SavedProofError {
     /// A proof, a signature or a trust rule is invalid.
     #[error(transparent)]
-    Refused(#[from] VerifyError),
+    Rejected(#[from] VerifyError),
     #[error("invalid metadata entity {key}: {what}")]
     Directory { key: String, what: String },
     #[error("malformed saved proof: {0}")]
@@ -248,8 +248,8 @@ impl SavedProof {
                 let what = "a metadata step does not read the expected keys";
                 return Err(SavedProofError::Incomplete(what));
             }
-            let answer = step.check(&system_log, LATEST, &trust)?;
-            let next = search.accept(&answer.values)?;
+            let reply = step.check(&system_log, LATEST, &trust)?;
+            let next = search.accept(&reply.values)?;
             search = next.ok_or(SavedProofError::Incomplete("the vault is proved absent"))?;
         }
         let VoterSearch::Found { log_epoch, voters } = search else {
@@ -410,8 +410,8 @@ impl ReceiptStep {
 impl ListStep {
     fn check(&self, origin: &Origin, trust: &Trust<'_>) -> Result<VerifiedItems, SavedProofError> {
         let at = read_at(self.at_height);
-        let question = ListReadRequest { origin, at, prefix: &self.prefix };
-        let (mut progress, mut items) = self.first.verify(&question, trust, None)?;
+        let probe = ListReadRequest { origin, at, prefix: &self.prefix };
+        let (mut progress, mut items) = self.first.verify(&probe, trust, None)?;
         for page in &self.pages {
             items.append(&mut progress.accept(page)?);
         }

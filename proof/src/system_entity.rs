@@ -297,7 +297,7 @@ pub struct ShardReplica {
 
 impl ShardReplica {
     /// An initial voter of a shard.
-    pub fn founding(node: NodeId, replica_id: ReplicaId) -> ShardReplica {
+    pub fn bootstrapping(node: NodeId, replica_id: ReplicaId) -> ShardReplica {
         ShardReplica {
             node,
             replica_id,

@@ -432,8 +432,8 @@ mod tests {
         assert_eq!(count(vec![cosign(1, NOW - 61), cosign(2, NOW)], &three), one_of_two(too_old));
         let early = IgnoredSignatures { too_far_ahead: 1, ..IgnoredSignatures::default() };
         assert_eq!(count(vec![cosign(1, NOW + 6), cosign(2, NOW)], &three), one_of_two(early));
-        let stranger = IgnoredSignatures { of_unknown_keys: 1, ..IgnoredSignatures::default() };
-        assert_eq!(count(vec![cosign(4, NOW), cosign(2, NOW)], &three), one_of_two(stranger));
+        let outsider = IgnoredSignatures { of_unknown_keys: 1, ..IgnoredSignatures::default() };
+        assert_eq!(count(vec![cosign(4, NOW), cosign(2, NOW)], &three), one_of_two(outsider));
         assert_eq!(count(vec![cosign(2, NOW)], &three), one_of_two(IgnoredSignatures::default()));
         assert_eq!(count(vec![cosign(1, NOW)], &[]), Err(CountError::NoVoters));
         assert_eq!(count(vec![cosign(1, NOW)], &[set(&[])]), Err(CountError::NoVoters));
@@ -470,9 +470,9 @@ mod tests {
         ];
         let left_out =
             IgnoredSignatures { of_unknown_keys: 2, repeated: 1, too_old: 2, too_far_ahead: 1 };
-        let refused = count(lines.clone(), &[set(&[1, 2, 3])]);
-        assert_eq!(refused, one_of_two(left_out));
-        let text = refused.expect_err("it does not count").to_string();
+        let rejected = count(lines.clone(), &[set(&[1, 2, 3])]);
+        assert_eq!(rejected, one_of_two(left_out));
+        let text = rejected.expect_err("it does not count").to_string();
         let expected = "too few valid cosignatures: got 1, need 2; ignored: 2 too old, 1 dated in the future, 1 from keys already \
          counted, 2 from unknown keys";
         assert_eq!(text, expected);
@@ -493,17 +493,17 @@ mod tests {
 
     impl CosignatureCache for Memory {
         fn recall(&self, note: &SignedNote, known: &[KnownSigner]) -> Option<Vec<Cosignature>> {
-            let question = format!("{note:?} {known:?}");
-            let found = self.kept.lock().expect("no holder panics").get(&question).cloned();
+            let probe = format!("{note:?} {known:?}");
+            let found = self.kept.lock().expect("no holder panics").get(&probe).cloned();
             let count = usize::from(found.is_some());
             self.recalled.fetch_add(count, std::sync::atomic::Ordering::Relaxed);
             found
         }
 
         fn keep(&self, note: &SignedNote, known: &[KnownSigner], valid: &[Cosignature]) {
-            let question = format!("{note:?} {known:?}");
+            let probe = format!("{note:?} {known:?}");
             let before =
-                self.kept.lock().expect("no holder panics").insert(question, valid.to_vec());
+                self.kept.lock().expect("no holder panics").insert(probe, valid.to_vec());
             assert_eq!(before, None, "a cached note is not verified again");
         }
     }
@@ -532,8 +532,8 @@ mod tests {
         let mut bad = good.clone();
         *bad.signatures[1].signature.last_mut().expect("it has bytes") ^= 1;
         for _ in 0..2 {
-            let refused = check(&bad, &[set(&[1, 2, 3])], NOW);
-            assert!(matches!(refused, Err(CountError::Note(_))), "{refused:?}");
+            let rejected = check(&bad, &[set(&[1, 2, 3])], NOW);
+            assert!(matches!(rejected, Err(CountError::Note(_))), "{rejected:?}");
         }
         assert_eq!(recalled(), 2, "an invalid note is not cached");
     }

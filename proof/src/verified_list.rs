@@ -74,13 +74,13 @@ impl VerifiedList {
     /// that is fixed here.
     pub fn verify(
         &self,
-        question: &ListReadRequest<'_>,
+        probe: &ListReadRequest<'_>,
         trust: &Trust<'_>,
         known: Option<&VerifiedCheckpoint>,
     ) -> Result<(ListProgress, Vec<VerifiedItem>), VerifyError> {
-        let block = self.block.verify(question.origin, question.at, trust, known)?;
-        let expiry_time = expiry_time(&block.header, question.at, trust.times);
-        let check = ListCheck::new(block.header.state_root, question.prefix, expiry_time)?;
+        let block = self.block.verify(probe.origin, probe.at, trust, known)?;
+        let expiry_time = expiry_time(&block.header, probe.at, trust.times);
+        let check = ListCheck::new(block.header.state_root, probe.prefix, expiry_time)?;
         let mut progress = ListProgress { block, check, expiry_time };
         let items = progress.accept(&self.page)?;
         Ok((progress, items))

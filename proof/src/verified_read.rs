@@ -84,8 +84,8 @@ impl VerifiedRead {
         known: Option<&VerifiedCheckpoint>,
     ) -> Result<VerifiedReadResult, VerifyError> {
         if self.items.len() != request.keys.len() {
-            let (asked, answered) = (request.keys.len(), self.items.len());
-            return Err(VerifyError::ItemCount { asked, answered });
+            let (requested, replied) = (request.keys.len(), self.items.len());
+            return Err(VerifyError::ItemCount { requested, replied });
         }
         let block = self.block.verify(request.origin, request.at, trust, known)?;
         let expiry_time = expiry_time(&block.header, request.at, trust.times);

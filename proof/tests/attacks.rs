@@ -56,11 +56,11 @@ fn honest_read_verifies_and_round_trips() {
     let read = vault.read(&keys(), None);
     let bytes = read.encode();
     assert_eq!(VerifiedRead::decode(&bytes).as_ref(), Ok(&read));
-    let answer = verify(&vault, &read).unwrap();
-    let found: Vec<_> = answer.values.iter().map(presence).collect();
+    let reply = verify(&vault, &read).unwrap();
+    let found: Vec<_> = reply.values.iter().map(presence).collect();
     assert_eq!(found, ["present", "absent", "expired", "present", "absent", "present"]);
-    assert_eq!(answer.block.counted.keys, 2);
-    let known = answer.block.checkpoint;
+    assert_eq!(reply.block.counted.keys, 2);
+    let known = reply.block.checkpoint;
     assert_eq!(VerifiedCheckpoint::decode(&known.encode()).as_ref(), Ok(&known));
     let again = verify_at(&read, &vault.origin, LATEST, Some(&known));
     assert!(again.is_ok(), "equal size needs no path");
@@ -80,8 +80,8 @@ fn receipt_is_bound_to_header_tree_size() {
     };
     assert_eq!(verify(&receipt, TransactionChoice::Index(2), 1), check(&receipt, 3, 1));
     for index in [0, 1, 3] {
-        let refused = verify(&receipt, TransactionChoice::Index(index), 1);
-        assert_eq!(refused, Err(VerifyError::OtherTransaction));
+        let rejected = verify(&receipt, TransactionChoice::Index(index), 1);
+        assert_eq!(rejected, Err(VerifyError::OtherTransaction));
     }
     assert_eq!(Receipt::decode(&receipt.encode()).as_ref(), Ok(&receipt));
     assert_eq!(check(&receipt, 3, 1).unwrap().transaction.tx_id, TxId([3; 16]));
@@ -153,8 +153,8 @@ fn key_proof_rejects_absence_of_present_key() {
     for present in &all {
         for other in all.iter().filter(|other| *other != present) {
             let proof = vault.tree.prove(other, &vault.rows).unwrap();
-            let refused = proof.verify(&root, present);
-            assert!(matches!(refused, Err(ProofError::LeafElsewhere { .. })), "{refused:?}");
+            let rejected = proof.verify(&root, present);
+            assert!(matches!(rejected, Err(ProofError::LeafElsewhere { .. })), "{rejected:?}");
         }
     }
 }
@@ -209,9 +209,9 @@ fn read_rejects_every_modified_byte() {
             unread += 1;
             continue;
         };
-        let Ok(answer) = read.verify(&request, &trust, Some(&known)) else { continue };
+        let Ok(reply) = read.verify(&request, &trust, Some(&known)) else { continue };
         assert!(is_log_line(offset), "byte {offset}");
-        assert_eq!((&answer.values, answer.block.header), (&honest.values, honest.block.header));
+        assert_eq!((&reply.values, reply.block.header), (&honest.values, honest.block.header));
         meaningless += 1;
     }
     assert!(unread > 0, "some mutations break the form itself");
@@ -231,8 +231,8 @@ fn read_rejects_stale_checkpoint_or_header() {
     assert_eq!(behind, Err(VerifyError::Behind { known: known.size, offered }));
     let height = offered - 1;
     let stale = VerifiedRead { block: vault.block_proof(height, None), items: old_items };
-    let refused = verify(&vault, &stale);
-    assert_eq!(refused, Err(VerifyError::OtherHeight { wanted: offered, offered: height }));
+    let rejected = verify(&vault, &stale);
+    assert_eq!(rejected, Err(VerifyError::OtherHeight { wanted: offered, offered: height }));
     let at_height = verify_at(&stale, &vault.origin, ReadHeight::Height(height), None).unwrap();
     assert_eq!(at_height.block.header.height, height, "as history it holds");
     assert_eq!(presence(&at_height.values[2]), "present", "at its own time it had not expired");
@@ -249,16 +249,16 @@ fn read_rejects_other_vault_cluster_or_epoch() {
     let other_vault = Origin { vault: VaultRef::new(7, 8), ..origin.clone() };
     let other_cluster = Origin { domain: "evil.ledger".into(), ..origin.clone() };
     for other in [other_vault, other_cluster] {
-        let refused = verify_at(&read, &other, LATEST, None);
-        assert!(matches!(refused, Err(VerifyError::OtherLog { .. })), "{refused:?}");
+        let rejected = verify_at(&read, &other, LATEST, None);
+        assert!(matches!(rejected, Err(VerifyError::OtherLog { .. })), "{rejected:?}");
     }
     let epoch = Origin { log_epoch: 1, ..origin.clone() };
-    let refused = verify_at(&read, &epoch, LATEST, None);
-    assert_eq!(refused, Err(VerifyError::LogEpoch { expected: 1, offered: 0 }));
+    let rejected = verify_at(&read, &epoch, LATEST, None);
+    assert_eq!(rejected, Err(VerifyError::LogEpoch { expected: 1, offered: 0 }));
     let mut known = verify(&vault, &read).unwrap().block.checkpoint;
     known.origin = epoch;
-    let refused = verify_at(&read, &origin, LATEST, Some(&known));
-    assert!(matches!(refused, Err(VerifyError::KnownOtherLog { .. })));
+    let rejected = verify_at(&read, &origin, LATEST, Some(&known));
+    assert!(matches!(rejected, Err(VerifyError::KnownOtherLog { .. })));
     let mut foreign = Vault::new(VaultRef::new(7, 8));
     while foreign.size() < vault.size() {
         foreign.commit(&[Change::Set("config", b"{}", 0)]);
@@ -266,8 +266,8 @@ fn read_rejects_other_vault_cluster_or_epoch() {
     let mut transplanted = read.clone();
     let foreign_block = foreign.block_proof(foreign.size() - 1, None);
     transplanted.block.header = foreign_block.header;
-    let refused = verify(&vault, &transplanted);
-    assert!(matches!(refused, Err(VerifyError::OtherVault { .. })));
+    let rejected = verify(&vault, &transplanted);
+    assert!(matches!(rejected, Err(VerifyError::OtherVault { .. })));
     let mut relabelled = read;
     relabelled.block.header.state_root = foreign_block.header.state_root;
     assert!(matches!(verify(&vault, &relabelled), Err(VerifyError::HeaderPath(_))));
@@ -288,7 +288,7 @@ fn read_binds_values_to_keys() {
     assert_eq!(with(|read| read.items[0].value = None), Err(missing));
     let unexpected = VerifyError::ValueUnexpected { index: 1 };
     assert_eq!(with(|read| read.items[1].value = Some(vec![])), Err(unexpected));
-    let count = VerifyError::ItemCount { asked: 6, answered: 5 };
+    let count = VerifyError::ItemCount { requested: 6, replied: 5 };
     assert_eq!(with(|read| drop(read.items.pop())), Err(count));
     let swapped = with(|read| read.items.swap(0, 3));
     assert!(matches!(swapped, Err(VerifyError::Key { index: 0, .. })));
@@ -303,11 +303,11 @@ fn read_treats_expired_entity_in_idle_vault_as_absent() {
     let (bundle, sets) = (bundle(), [voters(&[1, 2, 3])]);
     let trust = Trust { bundle: &bundle, voters: &sets, times: TimeRule::Now(NOW), memory: None };
     let origin = &vault.origin;
-    let answer = read.verify(&ReadRequest { origin, at: LATEST, keys: &key }, &trust, None);
-    assert_eq!(presence(&answer.unwrap().values[0]), "expired");
+    let reply = read.verify(&ReadRequest { origin, at: LATEST, keys: &key }, &trust, None);
+    assert_eq!(presence(&reply.unwrap().values[0]), "expired");
     let at = ReadHeight::Height(1);
-    let answer = read.verify(&ReadRequest { origin, at, keys: &key }, &trust, None);
-    assert_eq!(presence(&answer.unwrap().values[0]), "present");
+    let reply = read.verify(&ReadRequest { origin, at, keys: &key }, &trust, None);
+    assert_eq!(presence(&reply.unwrap().values[0]), "present");
 }
 
 #[test]
@@ -324,13 +324,13 @@ fn bundle_link_requires_valid_proof() {
     assert_eq!(follow_link(&first, &link(&next)), Ok(next.clone()));
     let stale = TrustBundle { expires_at: 0, ..first.clone() };
     assert!(follow_link(&stale, &link(&next)).is_ok(), "only the last is current");
-    let refused = follow_link(&first, &link(&lowers));
-    assert_eq!(refused, Err(VerifyError::LoweredRule { sequence: 2 }));
+    let rejected = follow_link(&first, &link(&lowers));
+    assert_eq!(rejected, Err(VerifyError::LoweredRule { sequence: 2 }));
     let mut absent = Vault::new(VaultRef::SYSTEM);
     absent.commit(&[Change::Set("bundle/3", &next.encode(), 0)]);
     let read = absent.read(&[StateKey::entity("bundle/2")], None);
-    let refused = follow_link(&first, &read);
-    assert_eq!(refused, Err(VerifyError::NotTheNextBundle { expected: 2 }));
+    let rejected = follow_link(&first, &read);
+    assert_eq!(rejected, Err(VerifyError::NotTheNextBundle { expected: 2 }));
     let mut unsigned = link(&next);
     let note = SignedNote::parse(&unsigned.block.note).unwrap();
     let lines = note.signatures[..2].to_vec();
@@ -353,11 +353,11 @@ proptest! {
         let _ = KeyProof::decode(&bytes);
         let _ = VerifiedCheckpoint::decode(&bytes);
         let _ = SignedNote::parse(&bytes);
-        let mut damaged = HONEST[..cut.index(HONEST.len())].to_vec();
-        prop_assert!(VerifiedRead::decode(&damaged).is_err());
-        damaged.extend_from_slice(&bytes);
-        if let Ok(read) = VerifiedRead::decode(&damaged) {
-            prop_assert_eq!(read.encode(), damaged);
+        let mut corrupt = HONEST[..cut.index(HONEST.len())].to_vec();
+        prop_assert!(VerifiedRead::decode(&corrupt).is_err());
+        corrupt.extend_from_slice(&bytes);
+        if let Ok(read) = VerifiedRead::decode(&corrupt) {
+            prop_assert_eq!(read.encode(), corrupt);
         }
     }
 }

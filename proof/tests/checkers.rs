@@ -21,7 +21,7 @@ pub fn node(test: &str, input: &Value) -> Option<Value> {
     let mut command = Command::new("node");
     command.arg(format!("{SCRIPTS}/check_state.cjs"));
     command.env("NODE_PATH", directory.join("node_modules"));
-    Some(ask(command, test, input))
+    Some(query(command, test, input))
 }
 
 /// Checks `input` with the Python libraries; `None` if none is installed.
@@ -31,7 +31,7 @@ pub fn python(test: &str, input: &Value) -> Option<Value> {
     let mut command = Command::new(interpreter.trim());
     command.arg("-B").arg(format!("{SCRIPTS}/check_logs.py"));
     command.env("PYTHONPATH", directory.join("packages"));
-    Some(ask(command, test, input))
+    Some(query(command, test, input))
 }
 
 /// The installation directory for a language.
@@ -45,7 +45,7 @@ fn installed(test: &str, language: &str) -> Option<PathBuf> {
 }
 
 /// Runs a checker with `input` as a file and parses its output. Panics on any error.
-fn ask(mut command: Command, test: &str, input: &Value) -> Value {
+fn query(mut command: Command, test: &str, input: &Value) -> Value {
     let name = format!("checker-{}-{}.json", test.replace(' ', "-"), std::process::id());
     let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     std::fs::write(&file, input.to_string()).unwrap();

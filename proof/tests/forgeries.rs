@@ -61,7 +61,7 @@ fn sides(index: usize, size: usize) -> Vec<bool> {
 #[test]
 fn inclusion_proof_verifies_for_other_size_only_with_same_path_shape() {
     let leaves: Vec<Digest> = (0..64u8).map(|n| transaction::tx_leaf(&[n])).collect();
-    let (mut held, mut refused) = (0, 0);
+    let (mut held, mut rejected) = (0, 0);
     for size in 1..=64usize {
         let root = transaction::tx_root(&leaves[..size]);
         for index in 0..size {
@@ -71,12 +71,12 @@ fn inclusion_proof_verifies_for_other_size_only_with_same_path_shape() {
                 let claimed = (index as u64, other as u64);
                 let checked = verify_inclusion(&leaves[index], claimed.0, claimed.1, &path, &root);
                 assert_eq!(checked.is_ok(), is_same, "leaf {index} of {size} as of {other}");
-                *(if is_same { &mut held } else { &mut refused }) += 1;
+                *(if is_same { &mut held } else { &mut rejected }) += 1;
             }
         }
     }
     // This is why the size comes from the header or the signed checkpoint and never from the proof.
-    assert!(held > 1000 && refused > 1000, "{held} held, {refused} refused");
+    assert!(held > 1000 && rejected > 1000, "{held} held, {rejected} refused");
 }
 
 #[test]
@@ -150,8 +150,8 @@ fn fork_is_detected_at_every_height() {
             for offered in known_size..10 {
                 let mut other = history(offered, parting, b"two");
                 let read = other.read(&keys(), Some(known_size));
-                let refused = verify(&other, &read, Some(&remembered));
-                let Err(VerifyError::Fork(fork)) = refused else { panic!("{refused:?}") };
+                let rejected = verify(&other, &read, Some(&remembered));
+                let Err(VerifyError::Fork(fork)) = rejected else { panic!("{rejected:?}") };
                 assert_eq!(fork.known, remembered, "parting at {parting}");
                 let shown = (fork.offered.size, &fork.offered.note);
                 assert_eq!(shown, (offered, &read.block.note), "both notes are kept");
@@ -193,8 +193,8 @@ fn checkpoint_advance_requires_matching_consistency_proof() {
         for place in 0..path.len() {
             let mut path = path.clone();
             path[place].0[place] ^= 1;
-            let refused = with(Some(ConsistencyProof { from_size: size, path }));
-            assert!(matches!(refused, Err(VerifyError::Fork(_))), "{size}: {place}");
+            let rejected = with(Some(ConsistencyProof { from_size: size, path }));
+            assert!(matches!(rejected, Err(VerifyError::Fork(_))), "{size}: {place}");
         }
         // A client without a checkpoint accepts no path as proof of anything.
         let unexpected = VerifyError::ConsistencyUnexpected { from_size: size };
@@ -324,8 +324,8 @@ proptest! {
             let honest = tree.prove(key, &rows).unwrap();
             prop_assert_eq!(honest.verify(&root, key), Ok(truth));
             for proof in &forged {
-                if let Ok(said) = proof.verify(&root, key) {
-                    prop_assert_eq!(said, truth, "{:?} for {:?}", proof, key);
+                if let Ok(output) = proof.verify(&root, key) {
+                    prop_assert_eq!(output, truth, "{:?} for {:?}", proof, key);
                 }
             }
         }

@@ -63,7 +63,7 @@ impl Case {
         Case { name, root, key, value, proof, is_true: true }
     }
 
-    fn refused(self) -> Case {
+    fn rejected(self) -> Case {
         Case { is_true: false, ..self }
     }
 }
@@ -326,7 +326,7 @@ fn a_branch_posing_as_a_leaf_and_a_leaf_as_a_branch_are_rejected() {
         })
     };
     let case = |name: &str, key: &[u8], value: &[u8], proof| {
-        Case::present(name, root, key, value, proof).refused()
+        Case::present(name, root, key, value, proof).rejected()
     };
     let prefixes = [top.prefix.clone(), [&[0][..], &top.prefix].concat(), vec![0]];
     let mut cases: Vec<Case> = prefixes
@@ -393,7 +393,7 @@ fn a_keys_tail_posing_as_a_key_is_rejected_because_leaves_hash_keys() {
 
     let root = hash::state_leaf(&long, &hash::plain(&value));
     let tail = |name, prehash_key| {
-        case(name, root, forged.as_bytes(), forge(&honest.encode(), prehash_key)).refused()
+        case(name, root, forged.as_bytes(), forge(&honest.encode(), prehash_key)).rejected()
     };
     let itself = case("the key itself", root, &long, honest.encode());
     check("tail", &[itself, tail("its tail", 1), tail("its tail, not hashed", 0)]);

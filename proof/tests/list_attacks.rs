@@ -55,12 +55,12 @@ fn two_pages_on(vault: &mut Vault, prefix: &[u8]) -> (ListCheck, Vec<ListProof>)
 }
 
 /// Asserts that the forged page is rejected and that the honest one is still accepted afterwards.
-fn refuse(check: &mut ListCheck, answer: PageProof, honest: &ListProof) -> ListError {
+fn reject(check: &mut ListCheck, reply: PageProof, honest: &ListProof) -> ListError {
     let before = check.clone();
-    let refused = check.accept(&ListProof::Page(answer)).expect_err("an attack");
+    let rejected = check.accept(&ListProof::Page(reply)).expect_err("an attack");
     assert_eq!(*check, before, "a refused answer leaves no trace");
     assert!(check.clone().accept(honest).is_ok());
-    refused
+    rejected
 }
 
 /// Every run of leaves with honest sides, presented as each of the lists.
@@ -112,8 +112,8 @@ fn empty_list_proof_rejects_unrelated_leaf() {
     // The prefix is itself a key: its presence does not prove that the list is empty.
     let team = StateKey::entity("team");
     let present = vault.tree.prove(team.as_bytes(), &vault.rows).unwrap();
-    let refused = verify_list(&root, team.as_bytes(), 0, &[ListProof::Empty(present)]);
-    assert_eq!(refused, Err(ListError::NotEmpty));
+    let rejected = verify_list(&root, team.as_bytes(), 0, &[ListProof::Empty(present)]);
+    assert_eq!(rejected, Err(ListError::NotEmpty));
 }
 
 #[test]
@@ -127,14 +127,14 @@ fn list_rejects_path_bits_beyond_prefix() {
         let deeper = PrefixProof { path, leaves: vec![ListLeaf { key: leaf_key, record }] };
         let is_own_list = deeper.verify(&root, key).is_ok();
         assert_eq!(is_own_list, keys_of(&vault, key).len() == 1, "the hashes are right");
-        let refused = deeper.verify(&root, &prefix);
-        assert!(matches!(refused, Err(ListError::BitBeyondPrefix { .. })), "{refused:?}");
+        let rejected = deeper.verify(&root, &prefix);
+        assert!(matches!(rejected, Err(ListError::BitBeyondPrefix { .. })), "{rejected:?}");
     }
     let mut at_the_edge = whole(&mut vault, &prefix);
     at_the_edge.path.push((bits::count(&prefix), Digest::ZERO));
     let bit = bits::count(&prefix);
-    let refused = at_the_edge.verify(&root, &prefix);
-    assert_eq!(refused, Err(ListError::BitBeyondPrefix { bit }));
+    let rejected = at_the_edge.verify(&root, &prefix);
+    assert_eq!(rejected, Err(ListError::BitBeyondPrefix { bit }));
     at_the_edge.path.last_mut().unwrap().0 -= 1;
     assert_eq!(at_the_edge.verify(&root, &prefix), Err(ListError::WrongRoot));
 }
@@ -275,15 +275,15 @@ fn list_rejects_page_from_other_root() {
     assert_ne!(vault.tree.root(), before);
     let newer = vault.list(&prefix, 2);
     assert_eq!(page(&newer[2]).leaves[0], page(&pages[2]).leaves[0], "the kept leaf is the same");
-    let refused = refuse(&mut check.clone(), page(&newer[2]), &pages[2]);
-    assert_eq!(refused, ListError::WrongRoot);
+    let rejected = reject(&mut check.clone(), page(&newer[2]), &pages[2]);
+    assert_eq!(rejected, ListError::WrongRoot);
     let mixed = [&pages[..2], &newer[2..]].concat();
     assert_eq!(verify_list(&before, &prefix, 0, &mixed), Err(ListError::WrongRoot));
     assert_eq!(verify_list(&vault.tree.root(), &prefix, 0, &mixed), Err(ListError::WrongRoot));
     assert_eq!(verify_list(&vault.tree.root(), &prefix, 0, &newer).unwrap().len(), 8);
     let empty = vault.list(&StateKey::entity_prefix("none"), 2);
-    let refused = verify_list(&before, &StateKey::entity_prefix("none"), 0, &empty);
-    assert_eq!(refused, Err(ListError::Key(ProofError::WrongRoot)));
+    let rejected = verify_list(&before, &StateKey::entity_prefix("none"), 0, &empty);
+    assert_eq!(rejected, Err(ListError::Key(ProofError::WrongRoot)));
 }
 
 #[test]
@@ -295,8 +295,8 @@ fn list_rejects_page_that_skips_or_repeats() {
     let kept = 3;
     assert_eq!(check.kept_key(), Some(&keys[kept][..]));
     let mut try_run = |keys: &[Vec<u8>]| {
-        let answer = vault.page_of(&refs(keys));
-        refuse(&mut check, answer, &pages[2])
+        let reply = vault.page_of(&refs(keys));
+        reject(&mut check, reply, &pages[2])
     };
     assert_eq!(try_run(&keys[kept + 1..]), ListError::NotTheNext, "begins after the kept leaf");
     assert_eq!(try_run(&keys[kept - 1..]), ListError::NotTheNext, "begins before it");
@@ -306,11 +306,11 @@ fn list_rejects_page_that_skips_or_repeats() {
     assert_eq!(try_run(&skipping), ListError::WrongRoot, "a leaf in between is left out");
     let mut posing = vault.page_of(&refs(&keys[kept + 1..]));
     posing.leaves[0].key = keys[kept].clone();
-    let refused = refuse(&mut check, posing, &pages[2]);
-    assert!(matches!(refused, ListError::NotLeft { .. }), "{refused}");
+    let rejected = reject(&mut check, posing, &pages[2]);
+    assert!(matches!(rejected, ListError::NotLeft { .. }), "{rejected}");
     let mut altered = page(&pages[2]);
     altered.leaves[0].record[28] ^= 1;
-    assert_eq!(refuse(&mut check, altered, &pages[2]), ListError::WrongRoot);
+    assert_eq!(reject(&mut check, altered, &pages[2]), ListError::WrongRoot);
     let swapped = [pages[0].clone(), pages[2].clone(), pages[1].clone(), pages[3].clone()];
     let root = vault.tree.root();
     assert_eq!(verify_list(&root, &prefix, 0, &swapped), Err(ListError::NotTheNext));
@@ -340,8 +340,8 @@ fn list_rejects_keys_outside_prefix() {
     assert_eq!(honest.verify(&root, &other), Err(ListError::OutsidePrefix { index: 0 }));
     let shorter = StateKey::resource_prefix("document:1", None);
     assert_eq!(honest.verify(&root, &prefix).unwrap().len(), count);
-    let refused = honest.verify(&root, &shorter);
-    assert!(matches!(refused, Err(ListError::BitBeyondPrefix { .. })), "{refused:?}");
+    let rejected = honest.verify(&root, &shorter);
+    assert!(matches!(rejected, Err(ListError::BitBeyondPrefix { .. })), "{rejected:?}");
 }
 
 #[test]
@@ -353,15 +353,15 @@ fn list_rejects_reordered_and_duplicate_leaves() {
         for second in first..honest.leaves.len() {
             let mut repeated = honest.clone();
             repeated.leaves.insert(second + 1, honest.leaves[first].clone());
-            let refused = repeated.verify(&root, &prefix);
-            assert_eq!(refused, Err(ListError::NotAscending { index: second + 1 }));
+            let rejected = repeated.verify(&root, &prefix);
+            assert_eq!(rejected, Err(ListError::NotAscending { index: second + 1 }));
             let mut swapped = honest.clone();
             swapped.leaves.swap(first, second);
-            let refused = swapped.verify(&root, &prefix);
-            assert_eq!(refused.is_err(), first != second);
+            let rejected = swapped.verify(&root, &prefix);
+            assert_eq!(rejected.is_err(), first != second);
             let keys: Vec<&[u8]> = swapped.leaves.iter().map(|leaf| &leaf.key[..]).collect();
-            let refused = vault.page_of(&keys).verify(&root, &prefix);
-            assert_eq!(refused.is_err(), first != second);
+            let rejected = vault.page_of(&keys).verify(&root, &prefix);
+            assert_eq!(rejected.is_err(), first != second);
         }
     }
     let mut exchanged = honest.clone();
@@ -376,21 +376,21 @@ fn list_rejects_malformed_leaves_and_prefixes() {
     let honest = whole(&mut vault, &prefix);
     let mut versioned = honest.clone();
     versioned.leaves[1].record[0] = 2;
-    let refused = versioned.verify(&root, &prefix);
-    assert!(matches!(refused, Err(ListError::Record { index: 1, .. })), "{refused:?}");
+    let rejected = versioned.verify(&root, &prefix);
+    assert!(matches!(rejected, Err(ListError::Record { index: 1, .. })), "{rejected:?}");
     let mut long = honest.clone();
     long.leaves[2].key.resize(2049, b'x');
-    let refused = long.verify(&root, &prefix);
-    assert_eq!(refused, Err(ListError::LeafKeyLength { index: 2, len: 2049 }));
+    let rejected = long.verify(&root, &prefix);
+    assert_eq!(rejected, Err(ListError::LeafKeyLength { index: 2, len: 2049 }));
     let none = PageProof { left: vec![], right: vec![], leaves: vec![] };
     assert_eq!(none.verify(&root, &prefix), Err(ListError::NoLeaves));
     assert_eq!(none.verify(&hash::empty_root(), &prefix), Err(ListError::NoLeaves));
     for len in [0, 2049] {
         let prefix = vec![1; len];
-        let refused = ListError::PrefixLength { len };
-        assert_eq!(honest.verify(&root, &prefix), Err(refused.clone()));
-        assert_eq!(none.verify(&root, &prefix), Err(refused.clone()));
-        assert_eq!(ListCheck::new(root, &prefix, 0), Err(refused));
+        let rejected = ListError::PrefixLength { len };
+        assert_eq!(honest.verify(&root, &prefix), Err(rejected.clone()));
+        assert_eq!(none.verify(&root, &prefix), Err(rejected.clone()));
+        assert_eq!(ListCheck::new(root, &prefix, 0), Err(rejected));
     }
 }
 
@@ -502,7 +502,7 @@ fn list_rejects_every_modified_byte() {
     ] {
         let pages = vault.list(&prefix, size);
         verify_list(&root, &prefix, 0, &pages).unwrap();
-        let (mut unread, mut refused) = (0, 0);
+        let (mut unread, mut rejected) = (0, 0);
         for number in 0..pages.len() {
             let bytes = pages[number].encode();
             for offset in 0..bytes.len() {
@@ -518,11 +518,11 @@ fn list_rejects_every_modified_byte() {
                     changed[number] = page;
                     let held = verify_list(&root, &prefix, 0, &changed);
                     assert!(held.is_err(), "page {number}, byte {offset}, bit {bit}");
-                    refused += 1;
+                    rejected += 1;
                 }
             }
         }
-        assert!(unread > 5 && refused > 300, "{unread} unread, {refused} refused");
+        assert!(unread > 5 && rejected > 300, "{unread} unread, {rejected} refused");
     }
 }
 
@@ -545,17 +545,17 @@ fn list_decoder_bounds_counts_before_allocating() {
     let empty_page = |leaves: u16| [&[3, 0, 0, 0, 0][..], &leaves.to_be_bytes()].concat();
     assert!(ListProof::decode(&empty_page(0)).is_ok(), "the form is right, the check refuses it");
     let max = LIST_LEAVES_MAX as u16;
-    let refused = ListProof::decode(&empty_page(max + 1)).unwrap_err();
+    let rejected = ListProof::decode(&empty_page(max + 1)).unwrap_err();
     assert_eq!(
-        refused,
+        rejected,
         DecodeError::TooLong {
             field: "leaves of the list",
             len: LIST_LEAVES_MAX + 1,
             max: LIST_LEAVES_MAX
         }
     );
-    let refused = ListProof::decode(&empty_page(max)).unwrap_err();
-    assert!(matches!(refused, DecodeError::Truncated { .. }));
+    let rejected = ListProof::decode(&empty_page(max)).unwrap_err();
+    assert!(matches!(rejected, DecodeError::Truncated { .. }));
     let long_key = [&empty_page(1)[..], &2049u16.to_be_bytes(), &[7; 3000]].concat();
     assert!(too_long(ListProof::decode(&long_key).unwrap_err()));
     let trailing = ListProof::decode(&[&honest[..], &[0]].concat());

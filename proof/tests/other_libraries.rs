@@ -122,7 +122,7 @@ fn corrupt_paths(path: &[Digest]) -> Vec<Vec<Digest>> {
         shorter.remove(place);
         all.extend([flipped, shorter]);
     }
-    all.retain(|damaged| damaged != path);
+    all.retain(|corrupt| corrupt != path);
     all
 }
 
@@ -143,8 +143,8 @@ fn inclusion_claims(tree: &Tree) -> Vec<InclusionClaim> {
         claims.push(InclusionClaim { leaf, ..honest.clone() });
         let sizes = (size.saturating_sub(8)..=size + 8).filter(|other| *other <= LEAVES_MAX);
         claims.extend(sizes.map(|size| InclusionClaim { size, ..honest.clone() }));
-        let damaged = corrupt_paths(&honest.path).into_iter();
-        claims.extend(damaged.map(|path| InclusionClaim { path, ..honest.clone() }));
+        let corrupt = corrupt_paths(&honest.path).into_iter();
+        claims.extend(corrupt.map(|path| InclusionClaim { path, ..honest.clone() }));
     }
     claims
 }
@@ -157,8 +157,8 @@ fn consistency_claims(tree: &Tree) -> Vec<ConsistencyClaim> {
             let (old_root, root) = (tree.roots[old], tree.roots[new]);
             let honest = ConsistencyClaim { old, new, old_root, root, path };
             if (old * 31 + new) % 17 == 0 {
-                let damaged = corrupt_paths(&honest.path).into_iter();
-                claims.extend(damaged.map(|path| ConsistencyClaim { path, ..honest.clone() }));
+                let corrupt = corrupt_paths(&honest.path).into_iter();
+                claims.extend(corrupt.map(|path| ConsistencyClaim { path, ..honest.clone() }));
                 let (old_root, root) = (honest.root, honest.old_root);
                 claims.push(ConsistencyClaim { old_root, ..honest.clone() });
                 claims.push(ConsistencyClaim { root, ..honest.clone() });
@@ -244,28 +244,28 @@ fn logs_transaction_trees_and_notes_agree_with_python() {
     let notes = note_claims();
     let shown_trees: Vec<Value> = CHECKED_TREES.iter().map(shown).collect();
     let shown_notes: Vec<Value> = notes.iter().map(|(_, claim, _)| claim.clone()).collect();
-    let question = json!({ "trees": shown_trees, "notes": shown_notes });
-    let Some(answers) = crate::checkers::python("logs and notes", &question) else { return };
-    for (checker, answer) in answers.as_object().unwrap() {
-        if answer.is_null() {
+    let probe = json!({ "trees": shown_trees, "notes": shown_notes });
+    let Some(replies) = crate::checkers::python("logs and notes", &probe) else { return };
+    for (checker, reply) in replies.as_object().unwrap() {
+        if reply.is_null() {
             ledger_test_support::skip(checker, "not installable for this Python version");
             continue;
         }
-        for (checked, answer) in CHECKED_TREES.iter().zip(answer["trees"].as_array().unwrap()) {
-            assert_eq!(answer["roots"], json!(hexes(&checked.tree.roots)), "{checker}");
-            assert_agrees(checker, &answer["inclusion"], &checked.inclusion);
+        for (checked, reply) in CHECKED_TREES.iter().zip(reply["trees"].as_array().unwrap()) {
+            assert_eq!(reply["roots"], json!(hexes(&checked.tree.roots)), "{checker}");
+            assert_agrees(checker, &reply["inclusion"], &checked.inclusion);
             if checker == "aics-tlog" && !checked.consistency.is_empty() {
-                assert_agrees(checker, &answer["consistency"], &checked.consistency);
+                assert_agrees(checker, &reply["consistency"], &checked.consistency);
             }
         }
         if checker == "aics-tlog" {
             for (place, (name, _, ours)) in notes.iter().enumerate() {
-                let wrong = &answer["notes"][place];
+                let wrong = &reply["notes"][place];
                 assert_eq!(wrong.is_null(), *ours, "{checker}: {name}: {wrong}");
             }
         }
     }
-    assert!(answers.as_object().unwrap().values().any(|answer| !answer.is_null()));
+    assert!(replies.as_object().unwrap().values().any(|reply| !reply.is_null()));
 }
 
 /// Signed notes with the expected result for the voters 1, 2 and 3, of whom two must have cosigned.

@@ -46,17 +46,17 @@ fn vectors() -> Vec<(String, Vec<Value>)> {
 fn python_verifier_agrees_with_golden_vectors() {
     let Some(python) = verifier_python("Python verifier") else { return };
     let output = check(&python, &crate_directory().join("vectors"));
-    let said = text(&output.stdout);
-    assert!(output.status.success(), "{said}{}", text(&output.stderr));
+    let printed = text(&output.stdout);
+    assert!(output.status.success(), "{printed}{}", text(&output.stderr));
     let mut total = 0;
     for (name, vectors) in vectors() {
-        let refused = vectors.iter().filter(|vector| vector["expect"] == json!("refused")).count();
-        let answered = vectors.len() - refused;
-        let line = format!("{name}: {answered} answered, {refused} refused, all agree\n");
-        assert!(said.contains(&line), "{line}is not in\n{said}");
+        let rejected = vectors.iter().filter(|vector| vector["expect"] == json!("refused")).count();
+        let replied = vectors.len() - rejected;
+        let line = format!("{name}: {replied} answered, {rejected} refused, all agree\n");
+        assert!(printed.contains(&line), "{line}is not in\n{printed}");
         total += vectors.len();
     }
-    assert!(said.contains(&format!("\n{total} vectors in ")), "{said}");
+    assert!(printed.contains(&format!("\n{total} vectors in ")), "{printed}");
 }
 
 #[test]
@@ -87,9 +87,9 @@ fn its_own_tests_pass() {
     let Some(python) = verifier_python("Python verifier") else { return };
     let arguments = ["-m", "unittest", "discover", "-s", "tests", "-t", "."];
     let output = run(&python, &arguments.map(OsStr::new));
-    let said = text(&output.stderr);
-    assert!(output.status.success(), "{said}");
-    let ran = said.lines().find_map(|line| line.strip_prefix("Ran ")).unwrap_or_default();
+    let printed = text(&output.stderr);
+    assert!(output.status.success(), "{printed}");
+    let ran = printed.lines().find_map(|line| line.strip_prefix("Ran ")).unwrap_or_default();
     let count: usize = ran.split(' ').next().unwrap_or_default().parse().unwrap_or_default();
-    assert!(count > 0, "no test was found: {said}");
+    assert!(count > 0, "no test was found: {printed}");
 }

@@ -37,19 +37,19 @@ static LOG: LazyLock<Nodes> = LazyLock::new(|| {
 struct Files {
     size: u64,
     /// Path of a tile whose first hash is corrupted.
-    damaged: Option<String>,
+    corrupt: Option<String>,
     fetched: RefCell<Vec<String>>,
 }
 
 impl Files {
     fn of(size: u64) -> Files {
-        Files { size, damaged: None, fetched: RefCell::new(Vec::new()) }
+        Files { size, corrupt: None, fetched: RefCell::new(Vec::new()) }
     }
 
     fn get(&self, path: &str) -> Vec<u8> {
         let LogResource::Hashes(tile) = LogResource::parse(path).unwrap() else { panic!("{path}") };
         let mut bytes = tile.hashes(self.size, &*LOG).unwrap();
-        if self.damaged.as_deref() == Some(path) {
+        if self.corrupt.as_deref() == Some(path) {
             bytes[0] ^= 1;
         }
         self.fetched.borrow_mut().push(path.to_owned());
@@ -115,15 +115,15 @@ fn tiles_reconstruct_log_at_boundary_sizes() {
 #[test]
 fn tile_corruption_is_detected() {
     let size = 66_000;
-    for damaged in ["tile/2/000.p/1", "tile/1/000", "tile/1/001.p/1", "tile/0/007"] {
+    for corrupt in ["tile/2/000.p/1", "tile/1/000", "tile/1/001.p/1", "tile/0/007"] {
         let mut files = Files::of(size);
-        files.damaged = Some(damaged.to_owned());
+        files.corrupt = Some(corrupt.to_owned());
         let (root, index) = (Hash(root(size).0), 7 * 256 + 9);
         let reader = TileHashReader::new(size, root, &files);
         // The reader does not compare every tile with the one above; the proof detects the rest.
         let checked = prove_record(size, index, &reader)
             .and_then(|path| check_record(&path, size, root, index, Hash(leaf(index).0)));
-        assert!(checked.is_err(), "{damaged}");
+        assert!(checked.is_err(), "{corrupt}");
     }
 }
 

@@ -40,7 +40,7 @@ use ledger_types::{
 use serde_json::{Value, json};
 
 /// A named mutation.
-type Damage<'a, T> = (&'static str, &'a dyn Fn(&mut T));
+type Corruption<'a, T> = (&'static str, &'a dyn Fn(&mut T));
 
 /// A named mutation of the pages of a list.
 type ListCorruption = (&'static str, fn(&mut Vec<ListProof>));
@@ -65,8 +65,8 @@ fn golden(name: &str, vectors: Vec<Value>, check: impl Fn(&Value) -> Value) {
     }
 }
 
-fn refused<T, E>(result: Result<T, E>, say: impl FnOnce(T) -> Value) -> Value {
-    result.map_or(json!("refused"), say)
+fn rejected<T, E>(result: Result<T, E>, emit: impl FnOnce(T) -> Value) -> Value {
+    result.map_or(json!("refused"), emit)
 }
 
 fn number(vector: &Value, field: &str) -> u64 {
@@ -90,7 +90,7 @@ fn with_corruption(
     name: &str,
     honest: &[u8],
     expect: Value,
-    damage: &[(&str, Vec<u8>)],
+    corruption: &[(&str, Vec<u8>)],
 ) -> Vec<Value> {
     let mut vectors = vec![json!({"name": name, "hex": hex::encode(honest), "expect": expect})];
     let generic = [
@@ -98,8 +98,8 @@ fn with_corruption(
         ("a byte too many", [honest, &[0]].concat()),
         ("nothing", vec![]),
     ];
-    for (damage, bytes) in generic.iter().chain(damage) {
-        let name = format!("{name}: {damage}");
+    for (corruption, bytes) in generic.iter().chain(corruption) {
+        let name = format!("{name}: {corruption}");
         vectors.push(json!({"name": name, "hex": hex::encode(bytes), "expect": "refused"}));
     }
     vectors
@@ -176,7 +176,7 @@ fn transactions() -> Vec<(&'static str, Transaction)> {
 
 #[test]
 fn transaction() {
-    let say = |transaction: &Transaction, bytes: &[u8]| {
+    let emit = |transaction: &Transaction, bytes: &[u8]| {
         json!({
             "leaf": transaction::tx_leaf(bytes).to_string(),
             "operations": transaction.operations.len(),
@@ -187,7 +187,7 @@ fn transaction() {
     for (name, transaction) in transactions() {
         let honest = transaction.encode();
         let last = honest.len() - 1;
-        let damage = [
+        let corruption = [
             ("another version", changed(&honest, 0, 2)),
             ("an unknown outcome", changed(&honest, last, 8)),
             ("another count", {
@@ -200,18 +200,18 @@ fn transaction() {
                 changed(&honest, 1 + 16 + 2 + 2 + names + dedup_len + 8 + 8 + 3, 200)
             }),
         ];
-        vectors.extend(with_corruption(name, &honest, say(&transaction, &honest), &damage));
+        vectors.extend(with_corruption(name, &honest, emit(&transaction, &honest), &corruption));
     }
     golden("transaction", vectors, |vector| {
         let bytes = bytes(vector, "hex");
-        refused(Transaction::decode(&bytes), |transaction| {
+        rejected(Transaction::decode(&bytes), |transaction| {
             assert_eq!(transaction.encode(), bytes);
-            say(&transaction, &bytes)
+            emit(&transaction, &bytes)
         })
     });
 }
 
-fn say_header(header: &BlockHeader) -> Value {
+fn describe_header(header: &BlockHeader) -> Value {
     json!({
         "namespace": header.vault.namespace.0, "vault": header.vault.vault.0,
         "height": header.height, "previous_hash": header.previous_hash.to_string(),
@@ -237,15 +237,15 @@ fn header() {
     let mut vectors = Vec::new();
     for (name, header) in [("genesis", genesis), ("recovery", recovery)] {
         let honest = header.encode();
-        let damage = [
+        let corruption = [
             ("another magic", changed(&honest, 13, b'2')),
             ("an unknown flag", changed(&honest, 111, 2)),
             ("a reserved byte", changed(&honest, 199, 1)),
         ];
-        vectors.extend(with_corruption(name, &honest, say_header(&header), &damage));
+        vectors.extend(with_corruption(name, &honest, describe_header(&header), &corruption));
     }
     golden("header", vectors, |vector| {
-        refused(BlockHeader::decode(&bytes(vector, "hex")), |header| say_header(&header))
+        rejected(BlockHeader::decode(&bytes(vector, "hex")), |header| describe_header(&header))
     });
 }
 
@@ -259,7 +259,7 @@ fn record() {
         previous_record_hash: Digest([5; 32]),
         value_hash: hash::plain(b"value"),
     };
-    let say = |record: &Record| {
+    let emit = |record: &Record| {
         json!({
             "created_height": record.created_height, "modified_height": record.modified_height,
             "modified_tx": record.modified_tx, "expires_at": record.expires_at,
@@ -269,10 +269,10 @@ fn record() {
         })
     };
     let honest = record.encode();
-    let damage = [("another version", changed(&honest, 0, 0))];
-    let vectors = with_corruption("record", &honest, say(&record), &damage);
+    let corruption = [("another version", changed(&honest, 0, 0))];
+    let vectors = with_corruption("record", &honest, emit(&record), &corruption);
     golden("record", vectors, |vector| {
-        refused(Record::decode(&bytes(vector, "hex")), |record| say(&record))
+        rejected(Record::decode(&bytes(vector, "hex")), |record| emit(&record))
     });
     let descriptor = Descriptor {
         vault: VaultRef::new(1, 2),
@@ -280,7 +280,7 @@ fn record() {
         last_recovery_height: 4,
         old_note: Digest([5; 32]),
     };
-    let say = |descriptor: &Descriptor| {
+    let emit = |descriptor: &Descriptor| {
         json!({
             "namespace": descriptor.vault.namespace.0, "vault": descriptor.vault.vault.0,
             "log_epoch": descriptor.log_epoch, "old_note": descriptor.old_note.to_string(),
@@ -288,10 +288,10 @@ fn record() {
         })
     };
     let honest = descriptor.encode();
-    let damage = [("another version", changed(&honest, 0, 2))];
-    let vectors = with_corruption("descriptor", &honest, say(&descriptor), &damage);
+    let corruption = [("another version", changed(&honest, 0, 2))];
+    let vectors = with_corruption("descriptor", &honest, emit(&descriptor), &corruption);
     golden("descriptor", vectors, |vector| {
-        refused(Descriptor::decode(&bytes(vector, "hex")), |descriptor| say(&descriptor))
+        rejected(Descriptor::decode(&bytes(vector, "hex")), |descriptor| emit(&descriptor))
     });
 }
 
@@ -325,7 +325,7 @@ fn log_inclusion() {
         let (index, size) = (number(vector, "index"), number(vector, "size"));
         let path = digests(vector, "path");
         let (leaf, root) = (digest(vector, "leaf"), digest(vector, "root"));
-        refused(verify_inclusion(&leaf, index, size, &path, &root), |()| json!("holds"))
+        rejected(verify_inclusion(&leaf, index, size, &path, &root), |()| json!("holds"))
     });
 }
 
@@ -383,7 +383,7 @@ fn log_consistency() {
         let (old_root, new_root) = (digest(vector, "old_root"), digest(vector, "new_root"));
         let path = digests(vector, "path");
         let checked = verify_consistency(old, &old_root, new, &new_root, &path);
-        refused(checked, |()| json!("holds"))
+        rejected(checked, |()| json!("holds"))
     });
 }
 
@@ -471,8 +471,8 @@ fn key_proof() {
         };
         let name = format!("{key:?}");
         vectors.push(vector(&name, key.as_bytes(), &proof, expect));
-        for (damage, damaged) in corrupt_proofs(&proof) {
-            vectors.push(vector(&format!("{name}: {damage}"), key.as_bytes(), &damaged, "refused"));
+        for (corruption, corrupt) in corrupt_proofs(&proof) {
+            vectors.push(vector(&format!("{name}: {corruption}"), key.as_bytes(), &corrupt, "refused"));
         }
         let bit = proof.path.last().unwrap().0;
         let elsewhere = keys
@@ -518,9 +518,9 @@ fn key_proofs_beside_an_unknown_kind() -> Vec<Value> {
 
 fn corrupt_proofs(proof: &KeyProof) -> Vec<(&'static str, KeyProof)> {
     let with = |change: fn(&mut KeyProof)| {
-        let mut damaged = proof.clone();
-        change(&mut damaged);
-        damaged
+        let mut corrupt = proof.clone();
+        change(&mut corrupt);
+        corrupt
     };
     vec![
         ("no path", with(|proof| proof.path.clear())),
@@ -540,12 +540,12 @@ fn corrupt_proofs(proof: &KeyProof) -> Vec<(&'static str, KeyProof)> {
 fn list_vector(
     name: &str,
     root: &Digest,
-    asked: (&[u8], u64),
+    requested: (&[u8], u64),
     pages: &[Vec<u8>],
     expect: Value,
 ) -> Value {
-    json!({"name": name, "state_root": root.to_string(), "prefix": hex::encode(asked.0),
-        "time": asked.1, "pages": pages.iter().map(hex::encode).collect::<Vec<_>>(),
+    json!({"name": name, "state_root": root.to_string(), "prefix": hex::encode(requested.0),
+        "time": requested.1, "pages": pages.iter().map(hex::encode).collect::<Vec<_>>(),
         "expect": expect})
 }
 
@@ -570,21 +570,21 @@ fn list_proof() {
                 });
             let expect: Vec<String> = held.map(|(key, _)| hex::encode(key)).collect();
             let name = format!("{name}, {} pages", pages.len());
-            let asked = (&prefix[..], time);
-            vectors.push(list_vector(&name, &root, asked, &encoded(&pages), json!(expect)));
+            let requested = (&prefix[..], time);
+            vectors.push(list_vector(&name, &root, requested, &encoded(&pages), json!(expect)));
         }
     }
     vectors.extend(rejected_lists(&mut vault));
     let mut vault = vault_with_an_unknown_kind();
     let (pages, expect) =
         (vault.list(&UNKNOWN_KIND[..1], 1000), json!([hex::encode(UNKNOWN_KIND)]));
-    let (root, asked) = (vault.tree.root(), (&UNKNOWN_KIND[..1], NOW));
-    vectors.push(list_vector("keys of an unknown kind", &root, asked, &encoded(&pages), expect));
+    let (root, requested) = (vault.tree.root(), (&UNKNOWN_KIND[..1], NOW));
+    vectors.push(list_vector("keys of an unknown kind", &root, requested, &encoded(&pages), expect));
     golden("list_proof", vectors, |vector| {
         let pages = items(&vector["pages"]).iter().map(|page| ListProof::decode(&unhex(page)));
         let Ok(pages) = pages.collect::<Result<Vec<_>, _>>() else { return json!("refused") };
         let (root, time) = (digest(vector, "state_root"), number(vector, "time"));
-        refused(verify_list(&root, &bytes(vector, "prefix"), time, &pages), |items| {
+        rejected(verify_list(&root, &bytes(vector, "prefix"), time, &pages), |items| {
             json!(items.iter().map(|item| hex::encode(&item.key)).collect::<Vec<_>>())
         })
     });
@@ -613,11 +613,11 @@ fn rejected_lists(vault: &mut crate::fixture::Vault) -> Vec<Value> {
     add("a later page that begins too early", &[run(&keys[..2]), run(&keys)]);
     add("a later page that adds nothing", &[run(&keys[..1]), run(&keys[..1]), run(&keys)]);
     for pages in [vault.list(&prefix, 1000), vault.list(&prefix, 1)] {
-        for (name, damage) in corrupt_lists() {
-            let mut damaged = pages.clone();
-            damage(&mut damaged);
-            if damaged != pages {
-                add(&format!("{name}, {} pages", pages.len()), &encoded(&damaged));
+        for (name, corruption) in corrupt_lists() {
+            let mut corrupt = pages.clone();
+            corruption(&mut corrupt);
+            if corrupt != pages {
+                add(&format!("{name}, {} pages", pages.len()), &encoded(&corrupt));
             }
         }
         let honest = encoded(&pages);
@@ -647,17 +647,17 @@ fn rejected_lists(vault: &mut crate::fixture::Vault) -> Vec<Value> {
     vectors.push(list_vector(name, &root, (&own_key, 0), &alone, json!("refused")));
     let empty = StateKey::entity_prefix("team:4");
     let pages = encoded(&vault.list(&empty, 1));
-    let asked = StateKey::entity_prefix("team:3");
+    let requested = StateKey::entity_prefix("team:3");
     let vector =
         |name, root, prefix| list_vector(name, root, (prefix, 0), &pages, json!("refused"));
-    vectors.push(vector("an empty list of another prefix", &root, &asked));
+    vectors.push(vector("an empty list of another prefix", &root, &requested));
     vectors.push(vector("an empty list under another root", &Digest([7; 32]), &empty));
     vectors.push(vector("a list of everything", &root, &[]));
     vectors.push(vector("a prefix longer than any key", &root, &[b'a'; 2049]));
     // The count is rejected before any leaves are read.
     let many = [&[2, 0, 0][..], &10_002u16.to_be_bytes()].concat();
-    let asked = (&prefix[..], 0);
-    vectors.push(list_vector("one leaf too many", &root, asked, &[many], json!("refused")));
+    let requested = (&prefix[..], 0);
+    vectors.push(list_vector("one leaf too many", &root, requested, &[many], json!("refused")));
     vectors
 }
 
@@ -734,7 +734,7 @@ fn note_vectors() -> Vec<Value> {
     let mut add = |name: &str, note: String, expect: Value| {
         vectors.push(json!({"name": name, "note": note, "known": known, "expect": expect}));
     };
-    let says = |keys: &[u8]| -> Value {
+    let reports = |keys: &[u8]| -> Value {
         json!(
             keys.iter()
                 .map(|n| json!({"public_key": hex::encode(node_key(*n).public_key()), "time": NOW}))
@@ -743,15 +743,15 @@ fn note_vectors() -> Vec<Value> {
     };
     let encode = |note: &SignedNote| String::from_utf8(note.encode()).unwrap();
     let honest = vault.note(&[1, 2], NOW);
-    add("two known cosigners", encode(&honest), says(&[1, 2]));
-    add("one known, one unknown", encode(&vault.note(&[1, 3], NOW)), says(&[1]));
-    add("unknown cosigners only", encode(&vault.note(&[3, 4], NOW)), says(&[]));
+    add("two known cosigners", encode(&honest), reports(&[1, 2]));
+    add("one known, one unknown", encode(&vault.note(&[1, 3], NOW)), reports(&[1]));
+    add("unknown cosigners only", encode(&vault.note(&[3, 4], NOW)), reports(&[]));
     let with = |change: &dyn Fn(&mut SignedNote)| {
         let mut note = honest.clone();
         change(&mut note);
         encode(&note)
     };
-    let cases: [Damage<'_, SignedNote>; 4] = [
+    let cases: [Corruption<'_, SignedNote>; 4] = [
         ("a known cosigner's signature is bad", &|note| note.signatures[2].signature[9] ^= 1),
         ("a known cosigner's time is another", &|note| note.signatures[2].signature[7] ^= 1),
         ("a known key's log signature is bad", &|note| note.signatures[0].signature[9] ^= 1),
@@ -805,12 +805,12 @@ fn colliding_note_vectors() -> Vec<Value> {
         let note = String::from_utf8(note.encode()).unwrap();
         json!({"name": name, "note": note, "known": known, "expect": expect})
     };
-    let says = |key: usize| json!([{"public_key": public_keys[key], "time": NOW}]);
+    let reports = |key: usize| json!([{"public_key": public_keys[key], "time": NOW}]);
     let mut neither = note(&keys[0]);
     neither.signatures.last_mut().unwrap().signature[9] ^= 1;
     vec![
-        vector("a shared key id, signed by the first", &note(&keys[0]), &known, says(0)),
-        vector("a shared key id, signed by the second", &note(&keys[1]), &known, says(1)),
+        vector("a shared key id, signed by the first", &note(&keys[0]), &known, reports(0)),
+        vector("a shared key id, signed by the second", &note(&keys[1]), &known, reports(1)),
         vector("a shared key id, signed by neither", &neither, &known, json!("refused")),
         // Nothing shows that the line was not signed with the known key.
         vector("a stranger with a known key id", &note(&keys[1]), &known[..1], json!("refused")),
@@ -827,7 +827,7 @@ fn note() {
         let known: Vec<KnownSigner> = items(&vector["known"]).iter().map(signer).collect();
         let checked = SignedNote::parse(text(vector, "note").as_bytes())
             .and_then(|note| note.checkpoint().and_then(|_| note.cosignatures(&known)));
-        refused(checked, |valid| {
+        rejected(checked, |valid| {
             json!(
                 valid
                     .iter()
@@ -852,7 +852,7 @@ fn sets_json(sets: &[VoterSet]) -> Value {
 #[test]
 fn trust_bundle() {
     let fixed = TrustBundle { threshold: Threshold::Fixed(3), floor: 2, ..bundle() };
-    let say = |bundle: &TrustBundle| {
+    let emit = |bundle: &TrustBundle| {
         json!({
             "domain": bundle.domain, "sequence": bundle.sequence, "issued_at": bundle.issued_at,
             "expires_at": bundle.expires_at, "system_log_epoch": bundle.system_log_epoch,
@@ -871,7 +871,7 @@ fn trust_bundle() {
             change(&mut changed.voters);
             changed.encode()
         };
-        let damage = [
+        let corruption = [
             ("another magic", changed(&honest, 0, b'T')),
             ("an upper-case domain", changed(&honest, 18, b'T')),
             ("no floor", TrustBundle { floor: 0, ..bundle.clone() }.encode()),
@@ -880,14 +880,14 @@ fn trust_bundle() {
             ("a name twice", with(|voters| voters[2].name = voters[0].name.clone())),
             ("a node twice", with(|voters| voters[1].node = voters[0].node)),
         ];
-        vectors.extend(with_corruption(name, &honest, say(&bundle), &damage));
+        vectors.extend(with_corruption(name, &honest, emit(&bundle), &corruption));
     }
     // Decoders accept any sequence number; only the initial members ensure that the first bundle has number 1.
     let zeroth = TrustBundle { sequence: 0, ..bundle() };
     let hex = hex::encode(zeroth.encode());
-    vectors.push(json!({"name": "sequence 0", "hex": hex, "expect": say(&zeroth)}));
+    vectors.push(json!({"name": "sequence 0", "hex": hex, "expect": emit(&zeroth)}));
     golden("trust_bundle", vectors, |vector| {
-        refused(TrustBundle::decode(&bytes(vector, "hex")), |bundle| say(&bundle))
+        rejected(TrustBundle::decode(&bytes(vector, "hex")), |bundle| emit(&bundle))
     });
 }
 
@@ -921,7 +921,7 @@ fn note_count() {
         let note = SignedNote::parse(text(vector, "note").as_bytes()).unwrap();
         let counted =
             bundle.count(&note, &voter_sets(vector), TimeRule::Now(number(vector, "now")));
-        refused(
+        rejected(
             counted,
             |counted| json!({"keys": counted.keys, "oldest_time": counted.oldest_time}),
         )
@@ -992,15 +992,15 @@ fn entities() -> Vec<(&'static str, Vec<u8>)> {
 fn system_entity() {
     let mut vectors = Vec::new();
     for (key, honest) in entities() {
-        let damage = [("another version", changed(&honest, 0, 2))];
-        for mut vector in with_corruption(key, &honest, json!("holds"), &damage) {
+        let corruption = [("another version", changed(&honest, 0, 2))];
+        for mut vector in with_corruption(key, &honest, json!("holds"), &corruption) {
             vector["key"] = json!(key);
             vectors.push(vector);
         }
     }
     golden("system_entity", vectors, |vector| {
         fn check<E: SystemEntity>(bytes: &[u8]) -> Value {
-            refused(E::decode(bytes), |entity| {
+            rejected(E::decode(bytes), |entity| {
                 assert_eq!(entity.encode(), bytes);
                 json!("holds")
             })
@@ -1021,17 +1021,17 @@ fn system_entity() {
 }
 
 /// The fields that read and receipt vectors share.
-fn answer_vector(
+fn reply_vector(
     name: &str,
     known: Option<&VerifiedCheckpoint>,
-    answer: &[u8],
+    reply: &[u8],
     expect: Value,
 ) -> Value {
     json!({
         "name": name, "bundle": hex::encode(bundle().encode()), "now": NOW,
         "voter_sets": sets_json(&[voters(&[1, 2, 3])]),
         "known": known.map(|known| hex::encode(known.encode())),
-        "answer": hex::encode(answer), "expect": expect,
+        "answer": hex::encode(reply), "expect": expect,
     })
 }
 
@@ -1049,8 +1049,8 @@ fn verified_read() {
     let ahead = VerifiedCheckpoint { size: 99, ..known.clone() };
     let mut vectors = Vec::new();
     let mut add =
-        |name: &str, at: Value, known: Option<&VerifiedCheckpoint>, answer: &[u8], expect| {
-            let mut vector = answer_vector(name, known, answer, expect);
+        |name: &str, at: Value, known: Option<&VerifiedCheckpoint>, reply: &[u8], expect| {
+            let mut vector = reply_vector(name, known, reply, expect);
             vector["origin"] = json!("test.ledger/ns/7/vault/9/0");
             vector["at"] = at;
             vector["keys"] = json!(keys.iter().map(hex::encode).collect::<Vec<_>>());
@@ -1079,7 +1079,7 @@ fn verified_read() {
         change(&mut read);
         read.encode()
     };
-    let cases: [Damage<'_, VerifiedRead>; 8] = [
+    let cases: [Corruption<'_, VerifiedRead>; 8] = [
         ("another value", &|read| read.items[0].value = Some(b"old".to_vec())),
         ("no value", &|read| read.items[0].value = None),
         ("a value for an absent key", &|read| read.items[1].value = Some(vec![])),
@@ -1113,7 +1113,7 @@ fn verified_list() {
     assert!(!later.is_empty() && nothing.is_empty());
     let mut vectors = Vec::new();
     let mut add = |name: &str, at: Value, prefix: &[u8], pages: Vec<Vec<u8>>, expect: Value| {
-        let mut vector = answer_vector(name, None, &pages[0], expect);
+        let mut vector = reply_vector(name, None, &pages[0], expect);
         vector["origin"] = json!("test.ledger/ns/7/vault/9/0");
         vector["at"] = at;
         vector["prefix"] = json!(hex::encode(prefix));
@@ -1158,9 +1158,9 @@ fn verified_list() {
     add("a page left out", latest(), &team, pages(&fewer.0, &fewer.1[1..]), no());
     add("of another prefix", latest(), &team, pages(&other.0, &other.1), no());
     for (name, change) in corrupt_first_pages() {
-        let mut damaged = first.clone();
-        change(&mut damaged);
-        add(name, latest(), &team, pages(&damaged, &later), no());
+        let mut corrupt = first.clone();
+        change(&mut corrupt);
+        add(name, latest(), &team, pages(&corrupt, &later), no());
     }
     let mut longer = pages(&first, &later);
     longer[0].push(0);
@@ -1169,7 +1169,7 @@ fn verified_list() {
 }
 
 /// Mutations of the first page of a list.
-fn corrupt_first_pages() -> [Damage<'static, VerifiedList>; 6] {
+fn corrupt_first_pages() -> [Corruption<'static, VerifiedList>; 6] {
     [
         ("another value", &|list| list.page.values[0] = b"two".to_vec()),
         ("values swapped", &|list| list.page.values.swap(0, 1)),
@@ -1187,16 +1187,16 @@ fn corrupt_first_pages() -> [Damage<'static, VerifiedList>; 6] {
 fn check_list(vector: &Value) -> Value {
     let client = Client::of(vector);
     let prefix = bytes(vector, "prefix");
-    let question = ListReadRequest { origin: &client.origin, at: read_at(vector), prefix: &prefix };
+    let probe = ListReadRequest { origin: &client.origin, at: read_at(vector), prefix: &prefix };
     let whole = || -> Result<Vec<VerifiedItem>, VerifyError> {
         let first = VerifiedList::decode(&bytes(vector, "answer"))?;
-        let (mut progress, mut found) = first.verify(&question, &client.trust(), None)?;
+        let (mut progress, mut found) = first.verify(&probe, &client.trust(), None)?;
         for page in items(&vector["later"]) {
             found.append(&mut progress.accept(&ListPage::decode(&unhex(page))?)?);
         }
         if progress.is_complete() { Ok(found) } else { Err(ListError::Unfinished.into()) }
     };
-    refused(whole(), |items| {
+    rejected(whole(), |items| {
         let item = |item: &VerifiedItem| json!({"key": hex::encode(&item.key), "value": hex::encode(&item.value)});
         json!(items.iter().map(item).collect::<Vec<_>>())
     })
@@ -1237,7 +1237,7 @@ fn bundle_link() {
         let bundle = TrustBundle::decode(&bytes(vector, "bundle")).unwrap();
         let link = VerifiedRead::decode(&bytes(vector, "link")).unwrap();
         let next = follow_link(&bundle, &link);
-        refused(next, |next| json!(hex::encode(next.encode())))
+        rejected(next, |next| json!(hex::encode(next.encode())))
     });
 }
 
@@ -1247,7 +1247,7 @@ fn receipt() {
     let receipt = vault.receipt(1, 2);
     let mut vectors = Vec::new();
     let mut add = |name: &str, tx_id: u8, receipt: &[u8], expect: Value| {
-        let mut vector = answer_vector(name, None, receipt, expect);
+        let mut vector = reply_vector(name, None, receipt, expect);
         vector["origin"] = json!("test.ledger/ns/7/vault/9/0");
         vector["height"] = json!(1);
         vector["tx_id"] = json!(hex::encode([tx_id; 16]));
@@ -1255,16 +1255,16 @@ fn receipt() {
     };
     add("the third of its block", 3, &receipt.encode(), json!({"index": 2, "tx_count": 3}));
     add("another transaction", 2, &receipt.encode(), json!("refused"));
-    let cases: [Damage<'_, Receipt>; 4] = [
+    let cases: [Corruption<'_, Receipt>; 4] = [
         ("another index", &|receipt| receipt.index = 1),
         ("another count", &|receipt| receipt.block.header.tx_count = 4),
         ("a hash too many", &|receipt| receipt.path.push(Digest::ZERO)),
         ("another byte", &|receipt| receipt.transaction[18] ^= 1),
     ];
     for (name, change) in cases {
-        let mut damaged = receipt.clone();
-        change(&mut damaged);
-        add(name, 3, &damaged.encode(), json!("refused"));
+        let mut corrupt = receipt.clone();
+        change(&mut corrupt);
+        add(name, 3, &corrupt.encode(), json!("refused"));
     }
     golden("receipt", vectors, |vector| {
         let receipt = Receipt::decode(&bytes(vector, "answer")).unwrap();
@@ -1273,7 +1273,7 @@ fn receipt() {
         let height = number(vector, "height");
         let transaction = TransactionChoice::Id(tx_id);
         let request = ReceiptRequest { origin: &client.origin, height, transaction };
-        refused(
+        rejected(
             receipt.verify(&request, &client.trust(), None),
             |verified| json!({"index": receipt.index, "tx_count": verified.block.header.tx_count}),
         )

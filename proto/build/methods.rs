@@ -26,10 +26,10 @@ pub(crate) fn generate(pool: &DescriptorPool) -> String {
             true => constant(&format!("{}{name}", service.name())),
         };
         let path = format!("/{}/{name}", service.full_name());
-        let (requests, answers) = (method.is_client_streaming(), method.is_server_streaming());
+        let (requests, replies) = (method.is_client_streaming(), method.is_server_streaming());
         let mut rpc = format!(
             "Rpc {{ path: {path:?}, destination: table::{row}.0, effect: table::{row}.1, \
-             has_request_stream: {requests}, has_answer_stream: {answers}, \
+             has_request_stream: {requests}, has_answer_stream: {replies}, \
              permission: table::{row}.2, names_vault: {} }}",
             requests || [NAMESPACE, GRANT].iter().any(|field| names(&method.input(), field)),
         );

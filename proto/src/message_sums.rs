@@ -71,7 +71,7 @@ mod tests {
 
     fn fits(message: &[u8]) -> bool {
         let mut check = ChecksumCheck::default();
-        message.chunks(7).for_each(|piece| check.update(piece));
+        message.chunks(7).for_each(|fragment| check.update(fragment));
         check.is_whole()
     }
 

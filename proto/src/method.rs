@@ -58,7 +58,7 @@ pub struct Rpc {
     /// True for client streaming.
     pub has_request_stream: bool,
     /// True for server streaming.
-    pub has_answer_stream: bool,
+    pub has_response_stream: bool,
     /// The permission that the caller needs while authorization is enabled.
     pub permission: Permission,
     /// True if requests may specify a namespace or vault, which is then the scope of the permission. Otherwise the

@@ -216,9 +216,9 @@ mod tests {
         assert!(may(Permission::AnyRole, AccessScope::Cluster));
         assert!(table.permits_somewhere(&engine, Permission::Write, NOW_S));
         assert!(!table.permits_somewhere(&engine, Permission::Inspect, NOW_S));
-        for stranger in [Identity::plaintext(), Identity::new("cert:engine2")] {
-            assert!(!table.permits(&stranger, Permission::AnyRole, AccessScope::Cluster, NOW_S));
-            assert!(table.permits(&stranger, Permission::Anyone, AccessScope::Cluster, NOW_S));
+        for outsider in [Identity::plaintext(), Identity::new("cert:engine2")] {
+            assert!(!table.permits(&outsider, Permission::AnyRole, AccessScope::Cluster, NOW_S));
+            assert!(table.permits(&outsider, Permission::Anyone, AccessScope::Cluster, NOW_S));
         }
         assert!(table.permits(&Identity::local(), Permission::Administer, vault(3, 7), NOW_S));
     }

@@ -151,7 +151,7 @@ pub struct Plan {
     /// The preferred leader of each shard. Shards without a known leader have no entry and use the default placement.
     pub preferred: BTreeMap<ShardId, Voter>,
     /// Why needed changes are blocked. Truncated if there are many.
-    pub obstacles: Vec<PlanBlocker>,
+    pub blockers: Vec<PlanBlocker>,
     /// The hot shard to split, if any. Vaults with about half of its writes move to a new shard on the same nodes.
     pub split: Option<ShardLoad>,
 }
@@ -159,13 +159,13 @@ pub struct Plan {
 /// Plans the next steps. In a balanced cluster, the plan has no changes and prefers the current leaders.
 pub fn plan(view: &ClusterView<'_>) -> Plan {
     let mut layout = Layout::new(view);
-    let (changes, obstacles) = plan_changes(&mut layout);
+    let (changes, blockers) = plan_changes(&mut layout);
     // Leader balancing shares no limits with replica moves and does not wait for them. Changing shards keep their
     // leaders.
     let preferred = prefer_leaders(&layout);
     // Do not split while replicas move, because the load is about to change anyway.
     let split = if changes.is_empty() { find_split(view, &layout, &preferred) } else { None };
-    Plan { changes, preferred, obstacles, split }
+    Plan { changes, preferred, blockers, split }
 }
 
 /// Plans membership changes and applies them to the layout. Leaders do not affect the result, so a dry run can ignore
@@ -185,5 +185,5 @@ fn plan_changes(layout: &mut Layout) -> (Vec<ReplicaChange>, Vec<PlanBlocker>) {
     if draft.is_idle() {
         draft.balance(Measure::Writes);
     }
-    (draft.changes, draft.obstacles)
+    (draft.changes, draft.blockers)
 }

@@ -16,7 +16,7 @@ use crate::members::CATCH_UP_ENTRIES_MAX;
 #[cfg(test)]
 mod tests;
 
-/// While snapshot bytes keep arriving, the node waits for a replica at most this multiple of the `patience` timeout.
+/// While snapshot bytes keep arriving, the node waits for a replica at most this multiple of the `wait_timeout` timeout.
 const TIMEOUT_FACTOR_WITH_PROGRESS: u32 = 24;
 
 /// How far a local replica has caught up with its shard.
@@ -66,8 +66,8 @@ pub struct ReadinessView<'a> {
 pub struct ReadinessReport {
     /// Shards that are under-replicated until this node has caught up. `_system` stands for all of them while the local
     /// metadata does not contain the node.
-    pub lacking: Vec<ShardId>,
-    /// True if the node is unready because it is still waiting for a shard in `lacking`.
+    pub lagging: Vec<ShardId>,
+    /// True if the node is unready because it is still waiting for a shard in `lagging`.
     pub is_held: bool,
 }
 
@@ -75,11 +75,11 @@ pub struct ReadinessReport {
 #[derive(Debug)]
 pub struct ReplicaWatch {
     hearing_time: Duration,
-    patience: Duration,
+    wait_timeout: Duration,
     /// Replicas that have caught up at least once since the start. Later lag in the log does not count: otherwise an
     /// overload would make all nodes unready together.
     level: BTreeSet<ShardId>,
-    lacking: BTreeMap<ShardId, Duration>,
+    lagging: BTreeMap<ShardId, Duration>,
     snapshot_bytes: u64,
     /// When snapshot bytes last arrived, and when a replica last caught up.
     moved_at: Duration,
@@ -88,13 +88,13 @@ pub struct ReplicaWatch {
 
 impl ReplicaWatch {
     /// Creates the tracker at startup. `hearing_time` is the time within which every leader is expected to contact its
-    /// local replica. After `patience` without progress, the node stops waiting for a replica.
-    pub fn new(hearing_time: Duration, patience: Duration) -> ReplicaWatch {
+    /// local replica. After `wait_timeout` without progress, the node stops waiting for a replica.
+    pub fn new(hearing_time: Duration, wait_timeout: Duration) -> ReplicaWatch {
         ReplicaWatch {
             hearing_time,
-            patience,
+            wait_timeout,
             level: BTreeSet::new(),
-            lacking: BTreeMap::new(),
+            lagging: BTreeMap::new(),
             snapshot_bytes: 0,
             moved_at: Duration::ZERO,
             gained_at: Duration::ZERO,
@@ -103,28 +103,28 @@ impl ReplicaWatch {
 
     /// Evaluates the current observations.
     pub fn update(&mut self, view: &ReadinessView<'_>) -> ReadinessReport {
-        let lacking = self.find_lacking(view);
-        if self.lacking.keys().any(|shard| !lacking.contains(shard)) {
+        let lagging = self.find_lagging(view);
+        if self.lagging.keys().any(|shard| !lagging.contains(shard)) {
             self.gained_at = view.now;
         }
         if view.snapshot_bytes > self.snapshot_bytes {
             (self.snapshot_bytes, self.moved_at) = (view.snapshot_bytes, view.now);
         }
-        self.lacking.retain(|shard, _| lacking.contains(shard));
-        for &shard in &lacking {
-            self.lacking.entry(shard).or_insert(view.now);
+        self.lagging.retain(|shard, _| lagging.contains(shard));
+        for &shard in &lagging {
+            self.lagging.entry(shard).or_insert(view.now);
         }
         let is_waited_for = |since: &Duration| {
             let gained = self.gained_at.max(*since);
             let moved = self.moved_at.max(gained);
-            view.now.saturating_sub(moved) < self.patience
-                && view.now.saturating_sub(gained) < self.patience * TIMEOUT_FACTOR_WITH_PROGRESS
+            view.now.saturating_sub(moved) < self.wait_timeout
+                && view.now.saturating_sub(gained) < self.wait_timeout * TIMEOUT_FACTOR_WITH_PROGRESS
         };
-        let is_held = self.lacking.values().any(is_waited_for);
-        ReadinessReport { lacking: lacking.into_iter().collect(), is_held }
+        let is_held = self.lagging.values().any(is_waited_for);
+        ReadinessReport { lagging: lagging.into_iter().collect(), is_held }
     }
 
-    fn find_lacking(&mut self, view: &ReadinessView<'_>) -> BTreeSet<ShardId> {
+    fn find_lagging(&mut self, view: &ReadinessView<'_>) -> BTreeSet<ShardId> {
         let is_here =
             |node: &&Arc<NodeEntity>| node.id == view.node && node.state != NodeState::Removed;
         let Some(here) = view.nodes.iter().find(is_here) else {
@@ -133,7 +133,7 @@ impl ReplicaWatch {
         let removed = view.nodes.iter().filter(|node| node.state == NodeState::Removed);
         let removed: BTreeMap<NodeId, &str> =
             removed.map(|node| (node.id, node.name.as_str())).collect();
-        let mut lacking = BTreeSet::new();
+        let mut lagging = BTreeSet::new();
         for shard in view.shards {
             let members = shard.replicas.iter().filter(|one| !one.is_given_up());
             let mut lost = members.filter_map(|one| removed.get(&one.node));
@@ -144,10 +144,10 @@ impl ReplicaWatch {
                 false => lost.any(|name| *name == here.name) || self.is_own_short(shard, view),
             };
             if is_short {
-                lacking.insert(shard.id);
+                lagging.insert(shard.id);
             }
         }
-        lacking
+        lagging
     }
 
     /// True if the local replica is in the shard's new set and has not caught up.

@@ -63,7 +63,7 @@ pub(crate) struct ApplyStage {
     pub(crate) applier: Arc<Mutex<Applier>>,
     pub(crate) listener: Arc<dyn BlockListener>,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) damages: Arc<CorruptReplicas>,
+    pub(crate) corruptions: Arc<CorruptReplicas>,
     pub(crate) fatal: Fatal,
     pub(crate) threads: ApplyThreads,
     pub(crate) output: ApplyOutput,
@@ -85,24 +85,24 @@ impl ApplyStage {
         waiting: &mut VecDeque<WaitingCommand>,
         inputs: &mut Vec<Input>,
     ) {
-        let is_whole = self.damages.stopped.load(Ordering::Acquire) == 0
-            || !batch.iter().any(|one| self.damages.is_stopped(one.shard));
+        let is_whole = self.corruptions.stopped.load(Ordering::Acquire) == 0
+            || !batch.iter().any(|one| self.corruptions.is_stopped(one.shard));
         if is_whole && self.apply_entries(batch, waiting, inputs).is_ok() {
             return;
         }
         for one in batch.chunks(1) {
             let shard = one[0].shard;
-            if !self.damages.is_stopped(shard) {
+            if !self.corruptions.is_stopped(shard) {
                 let applied = retry_on_exhaustion(|| self.apply_entries(one, waiting, inputs));
                 let Err(fault) = applied else { continue };
                 if is_transient_error(&fault) {
                     self.fatal.end(&fault);
                 }
-                self.damages.stopped(shard, &fault);
-                inputs.push(Input::Damaged { shard, is_stopped: true });
+                self.corruptions.stopped(shard, &fault);
+                inputs.push(Input::Corrupt { shard, is_stopped: true });
             }
             // The outcome of their commands is unknown on this node.
-            answer(one, Vec::new(), waiting);
+            reply(one, Vec::new(), waiting);
             self.metrics.apply_backlog_bytes.fetch_sub(committed_bytes(&one[0]), Ordering::Relaxed);
         }
     }
@@ -137,7 +137,7 @@ impl ApplyStage {
             applier.written();
         }
         crash_point!("crash::reply");
-        answer(batch, mem::take(&mut self.output.replies), waiting);
+        reply(batch, mem::take(&mut self.output.replies), waiting);
         crash_point!("crash::replied");
         if !self.output.blocks.is_empty() {
             self.listener.blocks(&self.output.blocks);
@@ -165,7 +165,7 @@ impl ApplyStage {
             }
             Err(QueryError::Fault(fault)) if !is_transient_error(&fault.to_string()) => {
                 if let Some(owner) = owner_of(&self.store, noted.vault) {
-                    self.damages.unreadable(owner, &format!("vault {}: {fault}", noted.vault));
+                    self.corruptions.unreadable(owner, &format!("vault {}: {fault}", noted.vault));
                 }
                 false
             }
@@ -227,7 +227,7 @@ fn panic_text(panic: &(dyn Any + Send)) -> String {
 /// Completes the callers whose commands were applied. All three lists are in log order. On a follower, most replies
 /// have no local caller. A command that a vault skipped as already applied has no reply, and its caller gets an unknown
 /// outcome.
-fn answer(
+fn reply(
     batch: &[CommittedEntries],
     replies: Vec<CommandReply>,
     waiting: &mut VecDeque<WaitingCommand>,
@@ -239,7 +239,7 @@ fn answer(
             while let Some(one) = next_waiting(waiting, here, reply.position) {
                 if one.position == reply.position {
                     let CommandReply { shard, index, result, .. } = reply;
-                    one.waiting.answer(Ok(AppliedCommand { shard, index, result }));
+                    one.waiting.reply(Ok(AppliedCommand { shard, index, result }));
                     break;
                 }
             }
@@ -264,7 +264,7 @@ mod tests {
     use std::sync::mpsc;
 
     use ledger_shard_core::apply::CommandResult;
-    use ledger_shard_core::effects::Refusal;
+    use ledger_shard_core::effects::Rejection;
     use ledger_shard_core::entry::EntryKind;
 
     use super::*;
@@ -286,11 +286,11 @@ mod tests {
         let gauge = Gauge::new(1000);
         let caller = |shard, index, position| {
             let sender = sender.clone();
-            let completion = Box::new(move |outcome: Result<AppliedCommand, Refusal>| {
-                let answered = outcome.map(|applied| (applied.shard.0, applied.index));
-                sender.send(((shard, index, position), answered)).unwrap();
+            let completion = Box::new(move |outcome: Result<AppliedCommand, Rejection>| {
+                let replied = outcome.map(|applied| (applied.shard.0, applied.index));
+                sender.send(((shard, index, position), replied)).unwrap();
             });
-            let waiting = Waiter::new(completion, Refusal::OutcomeUnknown, gauge.take(1).unwrap());
+            let waiting = Waiter::new(completion, Rejection::OutcomeUnknown, gauge.take(1).unwrap());
             WaitingCommand { shard: ShardId(shard), index, position, waiting }
         };
         let committed = |shard, indexes: &[u64]| {
@@ -309,10 +309,10 @@ mod tests {
             .iter()
             .map(|&(shard, index, position)| caller(shard, index, position))
             .collect();
-        answer(&batch, replies.to_vec(), &mut waiting);
+        reply(&batch, replies.to_vec(), &mut waiting);
         assert!(waiting.is_empty());
-        let unknown = Err(Refusal::OutcomeUnknown);
-        let answers: Vec<_> = receiver.try_iter().collect();
+        let unknown = Err(Rejection::OutcomeUnknown);
+        let responses: Vec<_> = receiver.try_iter().collect();
         let expected = [
             ((2, 7, 0), Ok((2, 7))),
             ((2, 7, 1), unknown),
@@ -320,6 +320,6 @@ mod tests {
             ((2, 8, 0), unknown),
             ((1, 9, 0), Ok((1, 9))),
         ];
-        assert_eq!(answers, expected);
+        assert_eq!(responses, expected);
     }
 }

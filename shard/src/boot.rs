@@ -122,10 +122,10 @@ fn lost_log(store: &Store, node: NodeId, shard: ShardId) -> Option<LostLog> {
     let is_readable = last_entry(store, shard).is_ok() && is_log_head_readable(&view, shard);
     let lost = LostLog::new(&view, node, shard, stored_promise(store, shard));
     // Running out of memory or file descriptors is not corruption.
-    let is_damaged = || {
+    let is_corrupt = || {
         read_head(store, node, shard).is_err_and(|error| !is_transient_error(&error.to_string()))
     };
-    lost.filter(|_| !is_readable && is_damaged())
+    lost.filter(|_| !is_readable && is_corrupt())
 }
 
 fn truncate_lost_logs(store: &Store, run: &[LostLog]) -> Result<(), BootError> {

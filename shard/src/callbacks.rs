@@ -1,7 +1,7 @@
 //! Callback types: request completions, and the traits through which the shards call into the node.
 
 use ledger_shard_core::apply::{CommandResult, NewBlock, RecordedCheckpoint};
-use ledger_shard_core::effects::{FetchSnapshot, OutMessage, Refusal};
+use ledger_shard_core::effects::{FetchSnapshot, OutMessage, Rejection};
 use ledger_types::{ShardId, VaultRef};
 
 /// An applied command: its log position and its result.
@@ -16,12 +16,12 @@ pub struct AppliedCommand {
 }
 
 /// The outcome of a proposal.
-pub type ProposeOutcome = Result<AppliedCommand, Refusal>;
+pub type ProposeOutcome = Result<AppliedCommand, Rejection>;
 /// Called once when a proposal completes, on a driver thread or the caller's thread. Must be cheap and must not block.
 pub type ProposeCompletion = Box<dyn FnOnce(ProposeOutcome) + Send>;
 /// Called once when a read is rejected or may be served from local state (with the lowest index that the state
 /// reflects). Must be as cheap as a [`ProposeCompletion`].
-pub type ReadCompletion = Box<dyn FnOnce(Result<u64, Refusal>) + Send>;
+pub type ReadCompletion = Box<dyn FnOnce(Result<u64, Rejection>) + Send>;
 /// Called when the rows are durable. Dropped without being called if the node stops first.
 pub type RowsCompletion = Box<dyn FnOnce() + Send>;
 

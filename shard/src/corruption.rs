@@ -103,7 +103,7 @@ impl CorruptReplicas {
     /// Reports a corrupt replica to the core. The replica may not be running yet.
     pub(crate) fn report(&self, shard: ShardId, is_stopped: bool) {
         // A stopped driver has closed the channel on purpose.
-        let _ = self.events.send(Event::Control(Input::Damaged { shard, is_stopped }));
+        let _ = self.events.send(Event::Control(Input::Corrupt { shard, is_stopped }));
     }
 
     /// Records that all state rows of the replica were replaced.
@@ -182,28 +182,28 @@ mod tests {
     #[test]
     fn corruption_is_reported_once_and_ignored_during_backoff() {
         let (sender, events) = bounded(16);
-        let damages = CorruptReplicas::new(sender, Arc::default());
+        let corruptions = CorruptReplicas::new(sender, Arc::default());
         let shard = ShardId(3);
         let reported = || events.try_iter().count();
-        damages.unreadable(shard, "block 7");
-        damages.unreadable(shard, "block 8");
-        assert_eq!((reported(), damages.detail(shard).as_deref()), (1, Some("block 7")));
-        assert!(!damages.is_stopped(shard));
-        damages.stopped(shard, "entry 9");
-        assert!(damages.is_stopped(shard) && !damages.is_stopped(ShardId(4)));
-        damages.rebuilt(shard);
-        assert!(!damages.is_stopped(shard) && !damages.holds(shard));
-        damages.unreadable(shard, "block 7");
-        assert_eq!((reported(), damages.holds(shard)), (0, false));
+        corruptions.unreadable(shard, "block 7");
+        corruptions.unreadable(shard, "block 8");
+        assert_eq!((reported(), corruptions.detail(shard).as_deref()), (1, Some("block 7")));
+        assert!(!corruptions.is_stopped(shard));
+        corruptions.stopped(shard, "entry 9");
+        assert!(corruptions.is_stopped(shard) && !corruptions.is_stopped(ShardId(4)));
+        corruptions.rebuilt(shard);
+        assert!(!corruptions.is_stopped(shard) && !corruptions.holds(shard));
+        corruptions.unreadable(shard, "block 7");
+        assert_eq!((reported(), corruptions.holds(shard)), (0, false));
         // Deleting a replica clears its record.
-        damages.stopped(ShardId(4), "entry 2");
-        damages.forget(ShardId(4));
-        assert!(!damages.is_stopped(ShardId(4)) && !damages.holds(ShardId(4)));
-        assert_eq!(damages.stopped.load(Ordering::Relaxed), 0);
+        corruptions.stopped(ShardId(4), "entry 2");
+        corruptions.forget(ShardId(4));
+        assert!(!corruptions.is_stopped(ShardId(4)) && !corruptions.holds(ShardId(4)));
+        assert_eq!(corruptions.stopped.load(Ordering::Relaxed), 0);
         // Corruption found by the state machine ignores the backoff.
-        damages.stopped(shard, "entry 10");
-        assert!(damages.is_stopped(shard));
-        let counted = damages.metrics.snapshot();
+        corruptions.stopped(shard, "entry 10");
+        assert!(corruptions.is_stopped(shard));
+        let counted = corruptions.metrics.snapshot();
         assert_eq!((counted.replicas_corrupt, counted.replicas_rebuilt), (3, 1));
     }
 }

@@ -41,7 +41,7 @@ impl DiskSpaceTracker {
 
     /// True if a shard that this node leads must reject a command: it adds data and no quorum has space for it, or the
     /// local disk is full.
-    pub(crate) fn refuses(&self, shard: &ReplicaStatus, adds_data: bool) -> bool {
+    pub(crate) fn rejects(&self, shard: &ReplicaStatus, adds_data: bool) -> bool {
         if self.is_locally_full() {
             return true;
         }

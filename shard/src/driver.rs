@@ -31,7 +31,7 @@ use crate::handle::StatusWriter;
 use crate::ingress::{Event, ExclusiveJob, Permit, ReadWaiter, WriteWaiter};
 use crate::log_sink::LogBatch;
 use crate::metrics::Metrics;
-use crate::refusals::Refusals;
+use crate::rejections::Rejections;
 use crate::snapshots::Workers;
 use crate::store::StoreError;
 pub use log_stage::DriverMode;
@@ -71,11 +71,11 @@ pub(crate) struct EventLoop {
     statuses: StatusWriter,
     replicas: Replicas,
     clock: Arc<dyn Clock>,
-    refusals: Refusals,
+    rejections: Rejections,
     outbox: Arc<dyn Outbox>,
     fetcher: Arc<dyn SnapshotFetcher>,
     metrics: Arc<Metrics>,
-    damages: Arc<CorruptReplicas>,
+    corruptions: Arc<CorruptReplicas>,
     /// Set when the loop must exit. True if all writes are synced first.
     stop: Option<bool>,
 }
@@ -220,10 +220,10 @@ impl EventLoop {
             }
             Event::Recover(recovery) => self.stop_to_recover(recovery),
             Event::Recovered(shard) => self.start_alone(shard),
-            Event::Control(Input::Damaged { shard, is_stopped }) => {
+            Event::Control(Input::Corrupt { shard, is_stopped }) => {
                 // The shard may be hibernated on other nodes too, and only a leader can provide a state.
                 let is_opened = self.open(shard);
-                self.inputs.push(Input::Damaged { shard, is_stopped });
+                self.inputs.push(Input::Corrupt { shard, is_stopped });
                 if is_opened {
                     self.inputs.push(Input::Campaign { shard });
                 }
@@ -276,11 +276,11 @@ impl EventLoop {
             self.outbox.send(mem::take(&mut effects.messages));
             crash_point!("crash::sent");
         }
-        if !effects.refused.is_empty() {
-            self.refusals.note(&effects.refused, self.clock.monotonic_ms());
+        if !effects.rejected.is_empty() {
+            self.rejections.note(&effects.rejected, self.clock.monotonic_ms());
         }
         self.statuses.changed(&effects.changed);
-        self.answer(&effects);
+        self.reply(&effects);
         // Before the log write, so that applying overlaps with its sync. These entries are durable already.
         if !effects.committed.is_empty() {
             self.apply(&mut effects);
@@ -327,15 +327,15 @@ impl EventLoop {
         }
     }
 
-    fn answer(&mut self, effects: &Effects) {
-        self.metrics.refused.fetch_add(effects.replies.len() as u64, Ordering::Relaxed);
+    fn reply(&mut self, effects: &Effects) {
+        self.metrics.rejected.fetch_add(effects.replies.len() as u64, Ordering::Relaxed);
         for reply in &effects.replies {
             let waiting = self.writes.remove(&reply.token.0).expect(ONCE);
-            waiting.answer(Err(reply.refusal));
+            waiting.reply(Err(reply.rejection));
         }
-        for answer in &effects.reads {
-            let waiting = self.reads.remove(&answer.token.0).expect(ONCE);
-            waiting.answer(answer.result);
+        for response in &effects.reads {
+            let waiting = self.reads.remove(&response.token.0).expect(ONCE);
+            waiting.reply(response.result);
         }
     }
 

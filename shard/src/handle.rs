@@ -17,7 +17,7 @@ use ledger_shard_core::command::{CommandKind, check_command};
 use ledger_shard_core::destruction::ReleasedVault;
 use ledger_shard_core::disks::DiskRoom;
 use ledger_shard_core::effects::{
-    Input, MemberChange, Now, RaftMessage, Refusal, Replica, ReplicaBoot, ReplicaStatus, Role,
+    Input, MemberChange, Now, RaftMessage, Rejection, Replica, ReplicaBoot, ReplicaStatus, Role,
     SnapshotPhase, StoppedReplica,
 };
 use ledger_shard_core::entry::Command;
@@ -46,7 +46,7 @@ pub(crate) struct HandleState {
     pub(crate) statuses: Arc<StatusTable>,
     pub(crate) status_changes: Arc<StatusChanges>,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) damages: Arc<CorruptReplicas>,
+    pub(crate) corruptions: Arc<CorruptReplicas>,
     pub(crate) snapshots: Arc<SnapshotStore>,
     pub(crate) disk_space: Arc<DiskSpaceTracker>,
     pub(crate) clock: Arc<dyn Clock>,
@@ -94,20 +94,20 @@ impl ShardHandle {
         completion: ProposeCompletion,
     ) {
         if self.is_closed() {
-            return completion(Err(Refusal::NotLeader(None)));
+            return completion(Err(Rejection::NotLeader(None)));
         }
         // Validated here to keep the event loop free. Followers would reject a malformed entry, and the shard would
         // stall.
         let decoded = Command::decode(&command);
         let Ok(checked) = decoded.and_then(|command| check_command(&command)) else {
-            return completion(Err(Refusal::Malformed));
+            return completion(Err(Rejection::Malformed));
         };
         if !self.shared.disk_space.is_ample() && self.lacks_room(shard, checked.adds_data) {
-            return completion(Err(Refusal::DiskFull));
+            return completion(Err(Rejection::DiskFull));
         }
         let Some(permit) = self.shared.requests.take(command.len() + OVERHEAD_BYTES) else {
             self.shared.metrics.rejected_busy.fetch_add(1, Ordering::Relaxed);
-            return completion(Err(Refusal::Busy));
+            return completion(Err(Rejection::Busy));
         };
         self.shared.metrics.proposals.fetch_add(1, Ordering::Relaxed);
         if checked.kind == CommandKind::Write {
@@ -116,7 +116,7 @@ impl ShardHandle {
                 line.gauges.vaults.note(number, checked.vault);
             });
         }
-        let waiting = Waiter::new(completion, Refusal::OutcomeUnknown, permit);
+        let waiting = Waiter::new(completion, Rejection::OutcomeUnknown, permit);
         // Moves, checkpoints and metadata must not wait behind a saturated vault's data.
         let is_data = matches!(checked.kind, CommandKind::Write | CommandKind::RestoreBlocks);
         let claim = is_data.then_some(Claim { shard, vault: checked.vault, cost: checked.cost });
@@ -127,7 +127,7 @@ impl ShardHandle {
     /// True if this node leads the shard and its voters lack the disk space for a command.
     fn lacks_room(&self, shard: ShardId, adds_data: bool) -> bool {
         let led = self.status(shard).filter(|status| status.role == Role::Leader);
-        led.is_some_and(|status| self.shared.disk_space.refuses(&status, adds_data))
+        led.is_some_and(|status| self.shared.disk_space.rejects(&status, adds_data))
     }
 
     /// Reports when a read that starts now may be served from the local state of the shard. Always takes a ReadIndex
@@ -142,15 +142,15 @@ impl ShardHandle {
     /// Reserves memory for a read that waits for the driver, or rejects it.
     fn admit_read(&self, completion: ReadCompletion) -> Option<ReadWaiter> {
         if self.is_closed() {
-            completion(Err(Refusal::NotLeader(None)));
+            completion(Err(Rejection::NotLeader(None)));
             return None;
         }
         let Some(permit) = self.shared.requests.take(OVERHEAD_BYTES) else {
             self.shared.metrics.rejected_busy.fetch_add(1, Ordering::Relaxed);
-            completion(Err(Refusal::Busy));
+            completion(Err(Rejection::Busy));
             return None;
         };
-        Some(Waiter::new(completion, Refusal::NotLeader(None), permit))
+        Some(Waiter::new(completion, Rejection::NotLeader(None), permit))
     }
 
     /// Returns the monotonic time as of which the local replica is known to have applied everything that its shard had
@@ -315,19 +315,19 @@ impl ShardHandle {
     }
 
     /// Rebuilds the state of the local replica from the leader's. The replica keeps its log and its vote.
-    /// [`ShardHandle::damage`] returns `reason` until the rebuild is complete.
+    /// [`ShardHandle::corruption`] returns `reason` until the rebuild is complete.
     pub fn replace_state(&self, shard: ShardId, reason: &str) {
-        self.shared.damages.replace(shard, reason);
+        self.shared.corruptions.replace(shard, reason);
     }
 
     /// Describes the corruption of the local replica; `None` if none is known.
-    pub fn damage(&self, shard: ShardId) -> Option<String> {
-        self.shared.damages.detail(shard)
+    pub fn corruption(&self, shard: ShardId) -> Option<String> {
+        self.shared.corruptions.detail(shard)
     }
 
     /// True if the local replica has stopped applying entries because of corruption.
     pub fn is_apply_stopped(&self, shard: ShardId) -> bool {
-        self.shared.damages.is_stopped(shard)
+        self.shared.corruptions.is_stopped(shard)
     }
 
     /// The status of every shard on this node, ordered by shard ID.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use ledger_shard_core::destruction::ReleasedVault;
-use ledger_shard_core::effects::{Input, InstallSnapshot, RaftMessage, Refusal, StoppedReplica};
+use ledger_shard_core::effects::{Input, InstallSnapshot, RaftMessage, Rejection, StoppedReplica};
 use ledger_shard_core::quorum_recovery::QuorumRecovery;
 use ledger_shard_core::view::RowWrite;
 use ledger_types::{NodeId, ShardId};
@@ -57,12 +57,12 @@ impl Drop for Permit {
 }
 
 /// Called exactly once with the result.
-pub(crate) type Completion<T> = Box<dyn FnOnce(Result<T, Refusal>) + Send>;
+pub(crate) type Completion<T> = Box<dyn FnOnce(Result<T, Rejection>) + Send>;
 
 /// A caller waiting for a result. If dropped before completion, it completes with `when_dropped`.
 pub(crate) struct Waiter<T> {
     completion: Option<Completion<T>>,
-    when_dropped: Refusal,
+    when_dropped: Rejection,
     _permit: Permit,
     claim: Option<ClaimGuard>,
 }
@@ -70,7 +70,7 @@ pub(crate) struct Waiter<T> {
 impl<T> Waiter<T> {
     pub(crate) fn new(
         completion: Completion<T>,
-        when_dropped: Refusal,
+        when_dropped: Rejection,
         permit: Permit,
     ) -> Waiter<T> {
         Waiter { completion: Some(completion), when_dropped, _permit: permit, claim: None }
@@ -81,7 +81,7 @@ impl<T> Waiter<T> {
         self.claim = Some(claim);
     }
 
-    pub(crate) fn answer(mut self, outcome: Result<T, Refusal>) {
+    pub(crate) fn reply(mut self, outcome: Result<T, Rejection>) {
         let completion = self.completion.take().expect("a request completes only once");
         completion(outcome);
     }
@@ -202,12 +202,12 @@ mod tests {
             let sender = sender.clone();
             let completion = Box::new(move |outcome| sender.send(outcome).expect("open"));
             let permit = gauge.take(10).expect("fits");
-            Waiter::<u64>::new(completion, Refusal::OutcomeUnknown, permit)
+            Waiter::<u64>::new(completion, Rejection::OutcomeUnknown, permit)
         };
-        make().answer(Ok(7));
+        make().reply(Ok(7));
         drop(make());
         let outcomes: Vec<_> = receiver.try_iter().collect();
-        assert_eq!(outcomes, [Ok(7), Err(Refusal::OutcomeUnknown)]);
+        assert_eq!(outcomes, [Ok(7), Err(Rejection::OutcomeUnknown)]);
         assert_eq!(gauge.used(), 0);
     }
 }

@@ -22,7 +22,7 @@ mod log_sink;
 mod metrics;
 mod quorum_recovery;
 mod reads;
-mod refusals;
+mod rejections;
 mod scrub;
 mod snapshots;
 mod store;
@@ -90,7 +90,7 @@ pub use ledger_shard_core::command::seal_vault::SealVault;
 pub use ledger_shard_core::command::set_retention::SetRetention;
 pub use ledger_shard_core::command::system::{
     self, ActivateVault, BootstrapCluster, CreateNamespace, CreateNamespaceAs, CreateShards,
-    CreateVault, DeleteNamespace, DeleteVault, FIRST_OWNER_EPOCH, FinishDeleteVault, Founder,
+    CreateVault, DeleteNamespace, DeleteVault, FIRST_OWNER_EPOCH, FinishDeleteVault, InitialMember,
     RaiseFeatureLevel, RegisterNode, RenameNamespace, RestoreVault, SystemCommand, SystemRejection,
     SystemResult,
 };
@@ -100,7 +100,7 @@ pub use ledger_shard_core::destruction::ReleasedVault;
 pub use ledger_shard_core::disks::{DiskRoom, FreeSpaceLimits, SyncComparison};
 pub use ledger_shard_core::effects::{
     ConfState, FetchSnapshot, Lane, MemberChange, MemberProgress, Now, OutMessage, RaftMessage,
-    Refusal, Replica, ReplicaBoot, ReplicaStatus, Role, SnapshotPhase,
+    Rejection, Replica, ReplicaBoot, ReplicaStatus, Role, SnapshotPhase,
 };
 pub use ledger_shard_core::entry::{Command, ELASTIC_LEVEL, FEATURE_LEVEL, FEATURE_LEVEL_MIN};
 pub use ledger_shard_core::integrity;
@@ -113,7 +113,7 @@ pub use ledger_shard_core::query::{
 };
 pub use ledger_shard_core::quorum_contact;
 pub use ledger_shard_core::quorum_recovery::QuorumRecovery;
-pub use ledger_shard_core::refused_message::MessageFault;
+pub use ledger_shard_core::rejected_message::MessageFault;
 pub use ledger_shard_core::rows::{
     self, DedupMode, ShardRow, VaultRow, VaultStatus, checkpoint_key, decode_checkpoint,
 };

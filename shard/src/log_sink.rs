@@ -99,9 +99,9 @@ impl LogSink {
         let entry_bytes: usize = entries().map(|entry| entry.data.len() + 64).sum();
         let mut batch = self.store.batch(entry_bytes + 128 * log_batches.len());
         for log_batch in log_batches {
-            let is_damaged = |one: &&TruncateLog| one.replaced.is_some();
+            let is_corrupt = |one: &&TruncateLog| one.replaced.is_some();
             // Must come first, because the step may have a newer hard state.
-            for one in log_batch.truncations.iter().filter(is_damaged) {
+            for one in log_batch.truncations.iter().filter(is_corrupt) {
                 add_truncation(&mut batch, one);
             }
             for one in &log_batch.persist {
@@ -110,7 +110,7 @@ impl LogSink {
                     self.add_promise(&mut batch, one.shard, hard_state.term);
                 }
             }
-            for one in log_batch.truncations.iter().filter(|one| !is_damaged(one)) {
+            for one in log_batch.truncations.iter().filter(|one| !is_corrupt(one)) {
                 add_truncation(&mut batch, one);
             }
             batch.extend(&log_batch.rows);
@@ -268,7 +268,7 @@ fn sync_bucket(shards: usize) -> usize {
 
 fn fetch(store: &Store, wanted: FetchLog) -> Result<Vec<LogEntry>, StoreError> {
     let mut entries: Vec<LogEntry> = Vec::new();
-    let (mut bytes, mut damage) = (0, None);
+    let (mut bytes, mut corruption) = (0, None);
     let (from, to) = raft_entry_range(wanted.shard, wanted.low, wanted.high);
     scan(store, Family::Raft, &from..&to, &mut |key, value| {
         let next = wanted.low + entries.len() as u64;
@@ -279,11 +279,11 @@ fn fetch(store: &Store, wanted: FetchLog) -> Result<Vec<LogEntry>, StoreError> {
         bytes += value.len() as u64;
         match decode_raft_entry(next, value) {
             Ok(entry) => entries.push(entry),
-            Err(error) => damage = Some(format!("shard {}, entry {next}: {error}", wanted.shard)),
+            Err(error) => corruption = Some(format!("shard {}, entry {next}: {error}", wanted.shard)),
         }
-        damage.is_none()
+        corruption.is_none()
     })?;
-    match damage {
+    match corruption {
         None => Ok(entries),
         Some(detail) => Err(StoreError { doing: "read the Raft log", detail }),
     }

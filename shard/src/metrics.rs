@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use ledger_shard_core::refused_message::MessageFault;
+use ledger_shard_core::rejected_message::MessageFault;
 
 /// Buckets of [`MetricsReading::shards_per_sync`].
 pub const SYNC_BUCKETS: usize = 12;
@@ -111,7 +111,7 @@ counters! {
         /// Requests rejected because of the limit on bytes in flight.
         rejected_busy: AtomicU64,
         /// Requests that the core rejected.
-        refused: AtomicU64,
+        rejected: AtomicU64,
         messages_in: AtomicU64,
         messages_out: AtomicU64,
         /// Raft heartbeats among the outgoing messages.

@@ -101,12 +101,12 @@ impl RecoveringReplica<'_> {
                 Err(RecoveryError::Apply(detail)) => detail,
                 Err(error) => return Err(error),
             };
-            let damaged = self.corrupt_vaults(replica, entries)?;
-            if damaged.is_empty() {
+            let corrupt = self.corrupt_vaults(replica, entries)?;
+            if corrupt.is_empty() {
                 return Err(RecoveryError::Apply(detail));
             }
-            error!(?damaged, detail, "skipping unapplied commands of corrupt vaults");
-            self.apply(replica, &self.without(entries, &damaged)?)?;
+            error!(?corrupt, detail, "skipping unapplied commands of corrupt vaults");
+            self.apply(replica, &self.without(entries, &corrupt)?)?;
         }
         Ok(())
     }

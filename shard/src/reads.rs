@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 use crate::corruption::{CorruptReplicas, is_transient_error};
 use crate::store::Store;
 pub use store_view::StoreView;
-pub(crate) use store_view::{first_key, last_key, read_piece, scan};
+pub(crate) use store_view::{first_key, last_key, read_fragment, scan};
 
 /// Size of the cache of state trees of earlier heights, in bytes.
 const PAST_TREES_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -37,7 +37,7 @@ pub struct StateReader {
     store: Arc<Store>,
     applier: Arc<Mutex<Applier>>,
     past: Arc<Mutex<PastTrees>>,
-    damages: Arc<CorruptReplicas>,
+    corruptions: Arc<CorruptReplicas>,
 }
 
 impl std::fmt::Debug for StateReader {
@@ -50,23 +50,23 @@ impl StateReader {
     pub(crate) fn new(
         store: Arc<Store>,
         applier: Arc<Mutex<Applier>>,
-        damages: Arc<CorruptReplicas>,
+        corruptions: Arc<CorruptReplicas>,
     ) -> StateReader {
         let past = Arc::new(Mutex::new(PastTrees::new(PAST_TREES_BYTES_MAX)));
-        StateReader { store, applier, past, damages }
+        StateReader { store, applier, past, corruptions }
     }
 
     /// Returns the result unchanged. Reports unreadable rows as corruption, so that the replica is rebuilt.
-    fn seen<T>(&self, vault: VaultRef, answer: Result<T, QueryError>) -> Result<T, QueryError> {
-        if let Err(QueryError::Fault(fault)) = &answer {
+    fn seen<T>(&self, vault: VaultRef, reply: Result<T, QueryError>) -> Result<T, QueryError> {
+        if let Err(QueryError::Fault(fault)) = &reply {
             let detail = fault.to_string();
             if !is_transient_error(&detail)
                 && let Some(owner) = owner_of(&self.store, vault)
             {
-                self.damages.unreadable(owner, &format!("vault {vault}: {detail}"));
+                self.corruptions.unreadable(owner, &format!("vault {vault}: {detail}"));
             }
         }
-        answer
+        reply
     }
 
     /// A view of all current rows, for several queries that must be consistent. Short-lived.

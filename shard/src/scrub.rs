@@ -16,7 +16,7 @@ use tracing::{error, warn};
 use crate::Fatal;
 use crate::corruption::{CorruptReplicas, is_transient_error};
 use crate::metrics::Metrics;
-use crate::reads::read_piece;
+use crate::reads::read_fragment;
 use crate::snapshots::owned_vaults::StoredShards;
 use crate::store::{Store, StoreError};
 use crate::vault_blocks::{NotRepaired, VaultBlocks};
@@ -44,7 +44,7 @@ const FLUSH_MISSES_MAX: u32 = 30;
 /// The scrub of one store.
 pub(crate) struct Scrub<'a> {
     pub(crate) store: &'a Store,
-    pub(crate) damages: &'a CorruptReplicas,
+    pub(crate) corruptions: &'a CorruptReplicas,
     pub(crate) metrics: &'a Metrics,
     pub(crate) fatal: &'a Fatal,
     /// Scrub rate; 0 to scrub only after corruption was found.
@@ -106,17 +106,17 @@ impl Scrub<'_> {
             if rebuilt.replace(now) != Some(now) {
                 self.shared_rows(rate)?;
             }
-            if !self.damages.holds(shard)
+            if !self.corruptions.holds(shard)
                 && let Err(error) = self.state(shard, rate)?
                 && !is_transient_error(&error)
             {
-                self.damages.unreadable(shard, &error);
+                self.corruptions.unreadable(shard, &error);
             }
             let log = raft_shard_range(shard);
             if let Err(error) = self.range(Family::Raft, log, rate)?
                 && !is_transient_error(&error.to_string())
             {
-                self.damages.log_unreadable(shard, &error.to_string());
+                self.corruptions.log_unreadable(shard, &error.to_string());
             }
             self.pace(SHARD_BYTES, rate)?;
         }
@@ -161,7 +161,7 @@ impl Scrub<'_> {
         let NotRepaired::Shards(shards) = reason else { return };
         for (shard, detail) in shards {
             if !is_transient_error(&detail) {
-                self.damages.unreadable(shard, &detail);
+                self.corruptions.unreadable(shard, &detail);
             }
         }
     }
@@ -207,7 +207,7 @@ impl Scrub<'_> {
     ) -> Result<Result<(), StoreError>, Shutdown> {
         let (mut next, to) = (Some(keys.0), keys.1);
         while let Some(from) = next {
-            let bytes = match read_piece(self.store, family, &from..&to, CHUNK_BYTES) {
+            let bytes = match read_fragment(self.store, family, &from..&to, CHUNK_BYTES) {
                 Ok((bytes, rest)) => {
                     next = rest;
                     bytes
@@ -258,7 +258,7 @@ mod tests {
     use super::*;
     use crate::abort_process;
     use crate::reads::StoreView;
-    use crate::tests::damage::{corrupt_value, damage};
+    use crate::tests::corruption::{corrupt_value, corruption};
     use crate::tests::{new_store, open_store};
 
     const RATE: u64 = 1 << 20;
@@ -275,11 +275,11 @@ mod tests {
     ) {
         let metrics: Arc<Metrics> = Arc::default();
         let (events, _reported) = bounded(16);
-        let damages = CorruptReplicas::new(events, metrics.clone());
+        let corruptions = CorruptReplicas::new(events, metrics.clone());
         let fatal = abort_process();
         check(Scrub {
             store,
-            damages: &damages,
+            corruptions: &corruptions,
             metrics: &metrics,
             fatal: &fatal,
             bytes_per_second: 0,
@@ -296,7 +296,7 @@ mod tests {
         store.flush(&[Family::Meta]).unwrap();
         with_scrub(&store, |scrub| {
             assert!(matches!(scrub.own_rows(RATE), Ok(false)));
-            damage(directory.path(), Family::Meta);
+            corruption(directory.path(), Family::Meta);
             assert!(matches!(scrub.own_rows(RATE), Ok(true)));
         });
     }
@@ -358,7 +358,7 @@ mod tests {
         let families = [Family::Vaults, Family::Latest];
         store.flush(&families).unwrap();
         drop(store);
-        families.iter().for_each(|&family| damage(directory.path(), family));
+        families.iter().for_each(|&family| corruption(directory.path(), family));
 
         let store = open_store(directory.path());
         let (first, end) = owned_rows_range(shard);

@@ -338,14 +338,14 @@ impl Store {
     /// Determines the store's identity. The row is written first and the file last, so that a file always has its
     /// database; a database without either was not created completely.
     fn identify(&mut self, from_file: Option<StoreId>) -> Result<(), OpenError> {
-        let damaged = |what| OpenError::Damaged { what, path: self.directory.clone() };
+        let corrupt = |what| OpenError::Corrupt { what, path: self.directory.clone() };
         if let Some(value) = self.meta(ROW_FORMAT)? {
-            let bytes = value.try_into().map_err(|_| damaged("format row"))?;
+            let bytes = value.try_into().map_err(|_| corrupt("format row"))?;
             identity::check_format(u32::from_be_bytes(bytes))?;
         }
         let from_row = match self.meta(ROW_STORE_ID)? {
             Some(value) => {
-                Some(StoreId::from_slice(&value).ok_or_else(|| damaged("store id row"))?)
+                Some(StoreId::from_slice(&value).ok_or_else(|| corrupt("store id row"))?)
             }
             None => None,
         };
@@ -375,8 +375,8 @@ impl Store {
             None => 0,
             Some(value) => {
                 let path = self.directory.clone();
-                let damaged = |_| OpenError::Damaged { what: "boot counter", path };
-                u64::from_be_bytes(value.try_into().map_err(damaged)?)
+                let corrupt = |_| OpenError::Corrupt { what: "boot counter", path };
+                u64::from_be_bytes(value.try_into().map_err(corrupt)?)
             }
         };
         self.boots = before + 1;

@@ -2,7 +2,7 @@
 
 mod alone;
 mod crash;
-pub(crate) mod damage;
+pub(crate) mod corruption;
 mod dying;
 mod lazy;
 mod removal;
@@ -21,7 +21,7 @@ use ledger_shard_core::command::CommandKind;
 use ledger_shard_core::command::init_vault::InitVault;
 use ledger_shard_core::command::{WriteCommand, WriteResult};
 use ledger_shard_core::effects::{
-    FetchSnapshot, OutMessage, RaftMessage, Refusal, Replica, ReplicaBoot,
+    FetchSnapshot, OutMessage, RaftMessage, Rejection, Replica, ReplicaBoot,
 };
 use ledger_shard_core::entry::Command;
 use ledger_shard_core::rows::{
@@ -85,7 +85,7 @@ impl SnapshotFetcher for Courier {
             let verified = bring(&manifest, &there, &here).is_ok();
             let mut spoiled = network.spoiled.lock().unwrap();
             // A change of leader discards a received snapshot, so corrupting only the first one is not enough.
-            if here.status(shard).is_some_and(|status| status.is_damaged) {
+            if here.status(shard).is_some_and(|status| status.is_corrupt) {
                 spoiled.remove(&shard);
             }
             if verified && let Some(data) = spoiled.get(&shard) {
@@ -164,10 +164,10 @@ impl BlockListener for Blocks {
 }
 
 /// The result of a request, once it is available.
-type Answer<T = AppliedCommand> = Arc<Mutex<Option<Result<T, Refusal>>>>;
+type Reply<T = AppliedCommand> = Arc<Mutex<Option<Result<T, Rejection>>>>;
 
-fn answer_slot<T: Send + 'static>() -> (Answer<T>, Completion<T>) {
-    let slot = Answer::<T>::default();
+fn reply_slot<T: Send + 'static>() -> (Reply<T>, Completion<T>) {
+    let slot = Reply::<T>::default();
     let filled = slot.clone();
     let completion = Box::new(move |outcome| {
         assert!(filled.lock().unwrap().replace(outcome).is_none(), "answered once");
@@ -314,7 +314,7 @@ fn is_done(outcome: &ProposeOutcome) -> bool {
         Ok(AppliedCommand { result: CommandResult::Write(WriteResult::Committed(_)), .. }) => true,
         Ok(AppliedCommand { result: CommandResult::VaultCreated { .. }, .. }) => true,
         Ok(AppliedCommand { result: CommandResult::Restored(Ok(_)), .. }) => true,
-        Err(Refusal::NotLeader(_) | Refusal::OutcomeUnknown | Refusal::Expired | Refusal::Busy) => {
+        Err(Rejection::NotLeader(_) | Rejection::OutcomeUnknown | Rejection::Expired | Rejection::Busy) => {
             false
         }
         other => panic!("unexpected outcome {other:?}"),

@@ -164,10 +164,10 @@ impl VaultBlocks<'_> {
     /// longer needed.
     fn write_again(&self, start: &[u8], end: &[u8]) -> Result<(), NotRepaired> {
         let rows = self.live_rows(start, end)?;
-        let firsts = rows.chunks(BATCH_ROWS).skip(1).map(|piece| piece[0].0.as_slice());
+        let firsts = rows.chunks(BATCH_ROWS).skip(1).map(|fragment| fragment[0].0.as_slice());
         let bounds: Vec<&[u8]> = [start].into_iter().chain(firsts).chain([end]).collect();
-        for piece in bounds.windows(2) {
-            let (from, to) = (piece[0], piece[1]);
+        for fragment in bounds.windows(2) {
+            let (from, to) = (fragment[0], fragment[1]);
             self.store.rewrite_vault_rows(from, to, || self.live_rows(from, to))?;
         }
         self.store.sync()?;

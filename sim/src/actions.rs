@@ -130,7 +130,7 @@ impl Author {
         }
         let at_us = self.next_fault;
         self.next_fault += self.gap(swarm.fault_gap_us);
-        Action { at_us, act: Act::Fault(self.trouble(swarm, weights)) }
+        Action { at_us, act: Act::Fault(self.injection(swarm, weights)) }
     }
 
     /// Postpones the next request because every client is busy.
@@ -175,7 +175,7 @@ impl Author {
         }
     }
 
-    fn trouble(&mut self, swarm: &Swarm, weights: u64) -> FaultAction {
+    fn injection(&mut self, swarm: &Swarm, weights: u64) -> FaultAction {
         let mut drawn = self.chance.below(weights);
         let chosen = swarm.weights.iter().find(|(_, weight)| {
             let is_it = drawn < *weight;

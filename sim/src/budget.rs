@@ -66,7 +66,7 @@ impl World {
         let (shard, part) = self.part_at(place, family, key);
         let Some(plan) = self.plan_of(shard) else {
             // Corrupt leftovers of a removed shard could fail a node that restarts before deleting them.
-            return !self.hand_overs.is_on();
+            return !self.vault_moves.is_on();
         };
         if self.is_second_fault_of_moving(place) || self.is_left_behind(place, family, key) {
             return false;
@@ -152,9 +152,9 @@ impl World {
         let present = plan.members.keys().copied().filter(|&there| !self.is_gone(plan, there));
         let (aware, unaware): (Vec<usize>, Vec<usize>) =
             present.partition(|&there| self.knows_voters(there, shard, there == place));
-        let is_sound =
+        let is_intact =
             |there: &&usize| plan.leaving() != Some(**there) && self.is_intact(plan, **there);
-        if unaware.is_empty() || 2 * aware.iter().filter(is_sound).count() > plan.members.len() {
+        if unaware.is_empty() || 2 * aware.iter().filter(is_intact).count() > plan.members.len() {
             return true;
         }
         let mut left = self.nodes[place].disk.clone();
@@ -207,7 +207,7 @@ impl World {
 
     /// True if a node will have to be replaced once its corrupt rows are read.
     pub(crate) fn is_doomed(&self, place: usize) -> bool {
-        if !self.nodes[place].disk.is_damaged() {
+        if !self.nodes[place].disk.is_corrupt() {
             return false;
         }
         let parts = self.corrupt_parts(place);
@@ -223,7 +223,7 @@ impl World {
     fn lacks_state(&self, place: usize, shard: ShardId) -> bool {
         let node = &self.nodes[place];
         let process = node.process.as_ref();
-        let is_known = process.is_some_and(|process| process.damaged.contains_key(&shard));
+        let is_known = process.is_some_and(|process| process.corrupt.contains_key(&shard));
         is_known
             || self.has_corrupt_state(place, shard)
             || marked_shards(&node.disk).contains(&shard)
@@ -233,7 +233,7 @@ impl World {
     /// True if a replica may lack entries that it acknowledged.
     fn lacks_log(&self, place: usize, shard: ShardId) -> bool {
         let node = &self.nodes[place];
-        if node.disk.is_damaged() && self.corrupt_parts(place).contains(&(shard, Part::Log)) {
+        if node.disk.is_corrupt() && self.corrupt_parts(place).contains(&(shard, Part::Log)) {
             return true;
         }
         let promise = boot::stored_promise(&node.disk, shard);
@@ -260,14 +260,14 @@ impl World {
         let learner = plan.learner.iter().map(|(place, _)| place);
         plan.members.keys().chain(learner).find_map(|&place| {
             let parts = self.corrupt_parts(place);
-            let part = parts.into_iter().find(|(damaged, _)| *damaged == shard);
+            let part = parts.into_iter().find(|(corrupt, _)| *corrupt == shard);
             part.map(|part| format!("corruption on node {place} is not repaired: {part:?}"))
         })
     }
 
     /// True if no replica of the shard is corrupt, lost or being created, and no vault move involves the shard.
     pub(crate) fn is_whole(&self, plan: &ShardPlan) -> bool {
-        !self.hand_overs.involves(plan.shard) && self.has_all_copies(plan)
+        !self.vault_moves.involves(plan.shard) && self.has_all_copies(plan)
     }
 
     /// True if no replica of the shard is corrupt, lost or being created.
@@ -297,11 +297,11 @@ mod tests {
     const SHARD: ShardId = ShardId(1);
 
     fn corrupt_log(world: &mut World, place: usize, shard: ShardId) {
-        world.nodes[place].disk.damage(Family::Raft, raft_hard_state_key(shard));
+        world.nodes[place].disk.corruption(Family::Raft, raft_hard_state_key(shard));
     }
 
     fn corrupt_state(world: &mut World, place: usize, shard: ShardId) {
-        world.nodes[place].disk.damage(Family::Vaults, shard_row_key(shard));
+        world.nodes[place].disk.corruption(Family::Vaults, shard_row_key(shard));
     }
 
     #[test]

@@ -42,9 +42,9 @@ impl World {
     /// The slots whose clocks are skewed, or were when last observed.
     fn wrong_clocks(&self) -> BTreeSet<usize> {
         let is_wrong = |one: &usize| self.nodes[*one].clock.wall_offset_ms() != 0;
-        let heard = self.nodes.iter().filter_map(|node| node.process.as_ref());
-        let heard = heard.flat_map(|process| process.guard.heard_wrong.iter().copied());
-        (0..self.nodes.len()).filter(is_wrong).chain(heard).collect()
+        let received = self.nodes.iter().filter_map(|node| node.process.as_ref());
+        let received = received.flat_map(|process| process.guard.heard_wrong.iter().copied());
+        (0..self.nodes.len()).filter(is_wrong).chain(received).collect()
     }
 
     /// True if an operator may change a shard's membership now. A node may be left with a smaller shard, and then
@@ -123,10 +123,10 @@ mod tests {
         let place = members.find(|place| world.may_lose(*place)).expect("no fault is left");
         let node = place as u32;
         let wipe = FaultAction { fault: Fault::Wipe, node, other: 0, group: 0, for_us: 1, pick: 0 };
-        world.trouble(wipe);
+        world.injection(wipe);
         assert!(world.nodes[place].is_lost);
         world.nodes.iter_mut().for_each(|node| node.clock.set_wall_offset(60_000));
-        world.mend(Repair::Reborn(place));
+        world.repair(Repair::Reborn(place));
         assert!(!world.nodes[place].is_lost);
         let wrong = world.nodes.iter().filter(|node| node.clock.wall_offset_ms() != 0);
         assert_eq!(wrong.count(), 1);

@@ -12,7 +12,7 @@ use ledger_shard_core::view::Family;
 use ledger_types::{ShardId, VaultRef};
 
 use crate::boot;
-use crate::disk::DAMAGE;
+use crate::disk::CORRUPTION;
 use crate::world::{Phase, World};
 
 /// Interval between scrubs of a corrupt disk.
@@ -50,16 +50,16 @@ impl World {
     /// Reports an unreadable state row. The replica keeps running where it can.
     pub(crate) fn unreadable(&mut self, place: usize, shard: ShardId) {
         let Some(process) = &mut self.nodes[place].process else { return };
-        if process.damaged.contains_key(&shard) {
+        if process.corrupt.contains_key(&shard) {
             return;
         }
-        process.damaged.insert(shard, false);
+        process.corrupt.insert(shard, false);
         let sleeps = process.hibernated.contains_key(&shard);
         self.counts.corruption_found += 1;
         self.report(|| format!("node {place} shard {shard} is corrupt"));
         self.open(place, shard, false);
         let Some(process) = &mut self.nodes[place].process else { return };
-        process.inbox.push(Input::Damaged { shard, is_stopped: false });
+        process.inbox.push(Input::Corrupt { shard, is_stopped: false });
         if sleeps {
             // The shard may be hibernated on other nodes too, and only a leader can provide a state.
             process.inbox.push(Input::Campaign { shard });
@@ -81,9 +81,9 @@ impl World {
         }
         for one in committed.chunks(1) {
             let shard = one[0].shard;
-            let is_theirs = |asked: &&ProposedCommand| {
-                asked.shard == shard
-                    && one[0].entries.iter().any(|entry| entry.index == asked.index)
+            let is_theirs = |requested: &&ProposedCommand| {
+                requested.shard == shard
+                    && one[0].entries.iter().any(|entry| entry.index == requested.index)
             };
             let theirs: Vec<ProposedCommand> = waiting.iter().filter(is_theirs).copied().collect();
             let Some(process) = &self.nodes[place].process else { return };
@@ -91,18 +91,18 @@ impl World {
                 let Err(fault) = self.apply_entries(place, one, &theirs) else { continue };
                 // Compared as text, because `_system` commands wrap the error in their own. An adopted vault may also
                 // be missing or older after a corrupt state was replaced on this node.
-                if fault.to_string() != DAMAGE.to_string() && !self.may_lack_vault(place, &one[0]) {
+                if fault.to_string() != CORRUPTION.to_string() && !self.may_lack_vault(place, &one[0]) {
                     return self.fail("apply", format!("node {place}: {fault}"));
                 }
                 let process = self.nodes[place].process.as_mut().expect("it applies");
-                process.damaged.insert(shard, true);
-                process.inbox.push(Input::Damaged { shard, is_stopped: true });
+                process.corrupt.insert(shard, true);
+                process.inbox.push(Input::Corrupt { shard, is_stopped: true });
                 self.counts.corruption_found += 1;
                 self.report(|| {
                     format!("node {place} shard {shard} failed to apply an entry: {fault}")
                 });
             }
-            theirs.iter().for_each(|asked| self.unanswered(asked.token));
+            theirs.iter().for_each(|requested| self.unanswered(requested.token));
         }
     }
 
@@ -127,7 +127,7 @@ impl World {
         match self.load(place, shard) {
             Ok(record) => self.start_replica(place, record),
             // An operator replaces the node.
-            Err(_) if self.nodes[place].disk.is_damaged() => self.lose(place),
+            Err(_) if self.nodes[place].disk.is_corrupt() => self.lose(place),
             Err(error) => self.fail("boot", format!("node {place}: {error}")),
         }
     }
@@ -160,7 +160,7 @@ impl World {
     pub(crate) fn name_members(&mut self) {
         for place in 0..self.nodes.len() {
             let Some(process) = self.nodes[place].awake() else { continue };
-            let stopped = process.damaged.iter().filter(|(_, is_stopped)| **is_stopped);
+            let stopped = process.corrupt.iter().filter(|(_, is_stopped)| **is_stopped);
             let statuses = stopped.filter_map(|(&shard, _)| process.core.status(shard));
             let unaware: Vec<_> = statuses.filter(|status| status.voters.is_empty()).collect();
             for status in unaware {
@@ -179,8 +179,8 @@ impl World {
 
     /// The corrupt parts of a node's replicas.
     pub(crate) fn corrupt_parts(&self, place: usize) -> BTreeSet<(ShardId, Part)> {
-        let damaged = self.nodes[place].disk.damaged();
-        damaged.map(|(family, key)| self.part_at(place, family, key)).collect()
+        let corrupt = self.nodes[place].disk.corrupt();
+        corrupt.map(|(family, key)| self.part_at(place, family, key)).collect()
     }
 
     /// The shard and part that a row on a node belongs to.
@@ -195,13 +195,13 @@ impl World {
         let after = [&key[..], &[0]].concat();
         let row = self.nodes[place].disk.range(Family::Vaults, &key, &after).next();
         let row = row.and_then(|(_, row)| VaultRow::decode(row).ok());
-        row.map_or_else(|| self.hand_overs.owner(vault).0, |row| row.owner)
+        row.map_or_else(|| self.vault_moves.owner(vault).0, |row| row.owner)
     }
 
     /// True if a row of a replica's state is corrupt.
     pub(crate) fn has_corrupt_state(&self, place: usize, shard: ShardId) -> bool {
         let disk = &self.nodes[place].disk;
-        disk.is_damaged() && self.corrupt_parts(place).contains(&(shard, Part::State))
+        disk.is_corrupt() && self.corrupt_parts(place).contains(&(shard, Part::State))
     }
 }
 

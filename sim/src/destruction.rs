@@ -150,7 +150,7 @@ impl World {
     /// Deletes the local data of moved vaults, whose corrupt rows would otherwise never be replaced. Production waits
     /// ten minutes; the simulator waits until the faults are over.
     pub(crate) fn delete_left_over(&mut self) {
-        if !self.hand_overs.is_on() || !matches!(self.phase, Phase::Recovering(_)) {
+        if !self.vault_moves.is_on() || !matches!(self.phase, Phase::Recovering(_)) {
             return;
         }
         for place in 0..self.nodes.len() {
@@ -183,7 +183,7 @@ impl World {
         let rows = disk.range(Family::Vaults, &from, &to);
         let left_over = rows.filter_map(|(key, row)| {
             let (vault, row) = (split_vault_row_key(key)?, VaultRow::decode(row).ok()?);
-            let (owner, epoch) = self.hand_overs.owner(vault);
+            let (owner, epoch) = self.vault_moves.owner(vault);
             let is_past = row.is_released && epoch > row.owner_epoch && owner != row.owner;
             let released = ReleasedVault { vault, shard: row.owner, owner_epoch: row.owner_epoch };
             (is_past && is_elsewhere(owner)).then_some(released)
@@ -209,8 +209,8 @@ impl World {
             let mut stored = self.stored_members(plan).into_iter();
             stored.find(|&(place, replica_id)| {
                 let node = &self.nodes[place];
-                let is_sound = !node.is_lost && !node.disk.is_damaged();
-                is_sound && stored_replica(&node.disk, node.id, plan.shard) != Some(replica_id)
+                let is_intact = !node.is_lost && !node.disk.is_corrupt();
+                is_intact && stored_replica(&node.disk, node.id, plan.shard) != Some(replica_id)
             })
         });
         if let Some((place, replica_id)) = missing {

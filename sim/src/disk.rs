@@ -13,7 +13,7 @@ use ledger_types::VaultRef;
 use crate::boot::delete;
 
 /// The error for reading a corrupt row.
-pub(crate) const DAMAGE: ReadFault = ReadFault::Corrupt { what: "row checksum mismatch" };
+pub(crate) const CORRUPTION: ReadFault = ReadFault::Corrupt { what: "row checksum mismatch" };
 
 /// A row's value before a batch changed it.
 type PreviousRow = (Family, Vec<u8>, Option<Vec<u8>>);
@@ -30,7 +30,7 @@ pub(crate) struct Disk {
     families: [BTreeMap<Vec<u8>, Vec<u8>>; 8],
     unsynced: VecDeque<Batch>,
     batches: u64,
-    damaged: BTreeSet<(Family, Vec<u8>)>,
+    corrupt: BTreeSet<(Family, Vec<u8>)>,
 }
 
 impl Disk {
@@ -64,8 +64,8 @@ impl Disk {
 
     /// Writes a row, which clears any corruption. Returns the previous value.
     fn replace(&mut self, RowWrite { family, key, value }: RowWrite) -> PreviousRow {
-        if !self.damaged.is_empty() {
-            self.damaged.remove(&(family, key.clone()));
+        if !self.corrupt.is_empty() {
+            self.corrupt.remove(&(family, key.clone()));
         }
         let rows = &mut self.families[family as usize];
         let before = match value {
@@ -112,7 +112,7 @@ impl Disk {
         }
         self.unsynced.clear();
         let families = &self.families;
-        self.damaged.retain(|(family, key)| families[*family as usize].contains_key(key));
+        self.corrupt.retain(|(family, key)| families[*family as usize].contains_key(key));
     }
 
     /// A row of these column families, selected by `pick`; `None` if there are none.
@@ -130,13 +130,13 @@ impl Disk {
     }
 
     /// Flips bits in a row.
-    pub(crate) fn damage(&mut self, family: Family, key: Vec<u8>) {
-        self.damaged.insert((family, key));
+    pub(crate) fn corruption(&mut self, family: Family, key: Vec<u8>) {
+        self.corrupt.insert((family, key));
     }
 
     /// The corrupt rows.
-    pub(crate) fn damaged(&self) -> impl Iterator<Item = (Family, &[u8])> {
-        self.damaged.iter().map(|(family, key)| (*family, key.as_slice()))
+    pub(crate) fn corrupt(&self) -> impl Iterator<Item = (Family, &[u8])> {
+        self.corrupt.iter().map(|(family, key)| (*family, key.as_slice()))
     }
 
     /// The last key of a range. Returns an error if its row is corrupt.
@@ -152,8 +152,8 @@ impl Disk {
     }
 
     /// True if any row is corrupt, detected or not.
-    pub(crate) fn is_damaged(&self) -> bool {
-        !self.damaged.is_empty()
+    pub(crate) fn is_corrupt(&self) -> bool {
+        !self.corrupt.is_empty()
     }
 
     /// The rows in a key range, including corrupt ones.
@@ -170,10 +170,10 @@ impl Disk {
     }
 
     fn check(&self, family: Family, key: &[u8]) -> Result<(), ReadFault> {
-        if self.damaged.is_empty() || !self.damaged.contains(&(family, key.to_vec())) {
+        if self.corrupt.is_empty() || !self.corrupt.contains(&(family, key.to_vec())) {
             return Ok(());
         }
-        Err(DAMAGE)
+        Err(CORRUPTION)
     }
 }
 
@@ -262,11 +262,11 @@ mod tests {
         disk.write([put(1, 1), put(2, 1)]);
         disk.sync();
         let (family, key) = disk.any_row(&Family::ALL, 3).unwrap();
-        disk.damage(family, key);
-        assert!(disk.is_damaged());
-        assert_eq!(disk.last_key(Family::Raft, &[0], &[9]), Err(DAMAGE));
+        disk.corruption(family, key);
+        assert!(disk.is_corrupt());
+        assert_eq!(disk.last_key(Family::Raft, &[0], &[9]), Err(CORRUPTION));
         assert_eq!(disk.get(Family::Raft, &[1]), Ok(Some(vec![1])));
-        assert_eq!(disk.get(Family::Raft, &[2]), Err(DAMAGE));
+        assert_eq!(disk.get(Family::Raft, &[2]), Err(CORRUPTION));
         assert!(disk.scan(Family::Raft, &[0], &[9], &mut |_, _| true).is_err());
         disk.write([put(2, 5)]);
         assert_eq!(disk.get(Family::Raft, &[2]), Ok(Some(vec![5])));
@@ -279,11 +279,11 @@ mod tests {
         disk.sync();
         disk.write([put(2, 2), put(3, 1)]);
         for key in 1..=3 {
-            disk.damage(Family::Raft, vec![key]);
+            disk.corruption(Family::Raft, vec![key]);
         }
         disk.crash(0);
-        let damaged: Vec<u8> = disk.damaged().map(|(_, key)| key[0]).collect();
-        assert_eq!(damaged, [1, 2]);
+        let corrupt: Vec<u8> = disk.corrupt().map(|(_, key)| key[0]).collect();
+        assert_eq!(corrupt, [1, 2]);
         assert_eq!(disk.get(Family::Raft, &[3]), Ok(None));
     }
 }

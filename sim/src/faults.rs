@@ -64,7 +64,7 @@ pub enum Fault {
     /// Bits of messages flip in transit.
     Noise,
     /// An unknown peer sends a message.
-    Stranger,
+    Outsider,
     /// A member sends forged messages.
     Liar,
     /// An old message arrives late, if possible from a removed member.
@@ -95,11 +95,11 @@ pub(crate) enum Repair {
 
 impl World {
     /// Executes a fault if it is possible now.
-    pub(crate) fn trouble(&mut self, trouble: FaultAction) {
-        let FaultAction { fault, for_us, pick, .. } = trouble;
-        let place = trouble.node as usize % self.nodes.len();
+    pub(crate) fn injection(&mut self, injection: FaultAction) {
+        let FaultAction { fault, for_us, pick, .. } = injection;
+        let place = injection.node as usize % self.nodes.len();
         let happened = match fault {
-            Fault::Partition | Fault::OneWay => self.cut_links(trouble, place),
+            Fault::Partition | Fault::OneWay => self.cut_links(injection, place),
             Fault::Lossy => {
                 let share = 20_000 + pick % 400_000;
                 self.network.extra_drop += share;
@@ -124,7 +124,7 @@ impl World {
                 true
             }
             Fault::Move if pick % 2 == 0 => {
-                self.order_move(trouble.group as usize % self.plans.len(), place)
+                self.order_move(injection.group as usize % self.plans.len(), place)
             }
             Fault::Wipe | Fault::Move => {
                 let is_wiped = self.wipe(place, for_us);
@@ -145,28 +145,28 @@ impl World {
                 self.nodes[place].clock.set_drift(now, drift_ppm);
                 true
             }
-            Fault::Learner | Fault::Transfer | Fault::Campaign => self.order(trouble, place),
+            Fault::Learner | Fault::Transfer | Fault::Campaign => self.order(injection, place),
             Fault::Noise => {
                 self.hostile.begin_noise(1_000 + pick % 100_000, pick.is_multiple_of(2));
                 self.later(for_us, Repair::Quiet);
                 true
             }
-            Fault::Stranger => self.forge_from_unknown_peer(trouble, place),
-            Fault::Liar => self.forge_from_member(trouble, place),
-            Fault::Echo => self.echo(trouble),
+            Fault::Outsider => self.forge_from_unknown_peer(injection, place),
+            Fault::Liar => self.forge_from_member(injection, place),
+            Fault::Echo => self.echo(injection),
             Fault::Resize => {
-                self.order_resize(trouble.group as usize % self.plans.len(), place, pick)
+                self.order_resize(injection.group as usize % self.plans.len(), place, pick)
             }
         };
         let counts = if happened { &mut self.counts.faults } else { &mut self.counts.misfits };
         *counts.entry(fault.name()).or_default() += 1;
     }
 
-    fn order(&mut self, trouble: FaultAction, place: usize) -> bool {
-        let number = trouble.group as usize % self.plans.len();
+    fn order(&mut self, injection: FaultAction, place: usize) -> bool {
+        let number = injection.group as usize % self.plans.len();
         let shard = ShardId(number as u64);
-        let other = trouble.pick as usize % self.nodes.len();
-        match trouble.fault {
+        let other = injection.pick as usize % self.nodes.len();
+        match injection.fault {
             Fault::Learner => self.order_learner(number, other),
             Fault::Transfer => {
                 let (Some(from), Some(seen)) =
@@ -189,12 +189,12 @@ impl World {
         }
     }
 
-    fn cut_links(&mut self, trouble: FaultAction, place: usize) -> bool {
-        let is_in = |node: usize| trouble.other >> node & 1 == 1;
+    fn cut_links(&mut self, injection: FaultAction, place: usize) -> bool {
+        let is_in = |node: usize| injection.other >> node & 1 == 1;
         let mut links = Vec::new();
         for from in 0..self.nodes.len() {
             for to in 0..self.nodes.len() {
-                let is_cut = match trouble.fault {
+                let is_cut = match injection.fault {
                     Fault::Partition => is_in(from) != is_in(to),
                     _ => from == place && from != to && is_in(to),
                 };
@@ -205,19 +205,19 @@ impl World {
             }
         }
         let happened = !links.is_empty();
-        self.later(trouble.for_us, Repair::Join(links));
+        self.later(injection.for_us, Repair::Join(links));
         happened
     }
 
     /// Schedules the end of a fault.
-    fn later(&mut self, wait_us: u64, mend: Repair) {
+    fn later(&mut self, wait_us: u64, repair: Repair) {
         let epoch = self.heal_epoch;
-        self.after(wait_us, Event::Repair { epoch, mend });
+        self.after(wait_us, Event::Repair { epoch, repair });
     }
 
     /// Ends a fault.
-    pub(crate) fn mend(&mut self, mend: Repair) {
-        match mend {
+    pub(crate) fn repair(&mut self, repair: Repair) {
+        match repair {
             Repair::Join(links) => links.into_iter().for_each(|(from, to)| {
                 self.network.join(from, to);
             }),
@@ -235,7 +235,7 @@ impl World {
             Repair::Reborn(place) => self.reborn(place),
             Repair::Scrub(place) => {
                 self.scrub(place);
-                if self.nodes[place].disk.is_damaged() {
+                if self.nodes[place].disk.is_corrupt() {
                     self.later(SCRUB_US, Repair::Scrub(place));
                 }
             }
@@ -322,14 +322,14 @@ impl World {
         let (shard, part) = self.part_at(place, family, &key);
         self.report(|| format!("node {place} shard {shard} has a corrupt {part:?} row"));
         self.counts.second_faults += u64::from(self.is_second_fault(place, Some(shard)));
-        self.nodes[place].disk.damage(family, key);
+        self.nodes[place].disk.corruption(family, key);
         self.later(4 * for_us, Repair::Scrub(place));
         true
     }
 
     /// Discards the disk of a node that cannot start because of a corrupt row, or has an unrepairable replica.
     pub(crate) fn lose(&mut self, place: usize) {
-        assert!(self.nodes[place].disk.is_damaged(), "only a corrupt disk is discarded");
+        assert!(self.nodes[place].disk.is_corrupt(), "only a corrupt disk is discarded");
         // If one replica lost both its log and its state, the budget was checked before the second corruption.
         if !self.is_doomed(place) && !self.may_lose(place) {
             let parts = self.corrupt_parts(place);

@@ -158,7 +158,7 @@ impl World {
         }
         let mut vaults = owned_vaults(disk, shard).map_err(|error| error.to_string())?;
         let expected = self.clients.vaults.iter().map(|(_, vault)| *vault);
-        let expected = expected.filter(|vault| self.hand_overs.owner(*vault).0 == shard);
+        let expected = expected.filter(|vault| self.vault_moves.owner(*vault).0 == shard);
         if shard != ShardId::SYSTEM && !expected.eq(vaults.iter().copied()) {
             return Err(format!("shard {shard} owns {vaults:?}"));
         }

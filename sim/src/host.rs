@@ -5,7 +5,7 @@ use std::mem;
 
 use ledger_shard_core::boot::{ShardRowsError, is_without_state, lost_term};
 use ledger_shard_core::effects::{Effects, Input, ReplicaBoot, ReplicaStatus};
-use ledger_shard_core::refused_message::{MessageFault, RejectedMessage};
+use ledger_shard_core::rejected_message::{MessageFault, RejectedMessage};
 use ledger_types::ShardId;
 
 use crate::boot;
@@ -92,9 +92,9 @@ impl World {
             self.require(outcome);
             self.send(place, message);
         }
-        self.counts.refused += effects.refused.len() as u64;
+        self.counts.rejected += effects.rejected.len() as u64;
         let is_blamed = |one: &&RejectedMessage| one.fault != MessageFault::UnknownPeer;
-        if let (true, Some(one)) = (self.hostile.is_honest, effects.refused.iter().find(is_blamed))
+        if let (true, Some(one)) = (self.hostile.is_honest, effects.rejected.iter().find(is_blamed))
         {
             self.fail("valid messages are accepted", format!("node {place}: {one:?}"));
         }
@@ -110,10 +110,10 @@ impl World {
             self.see(place, &status);
         }
         for reply in effects.replies.drain(..) {
-            self.refused(reply.token, reply.refusal);
+            self.rejected(reply.token, reply.rejection);
         }
-        for answer in effects.reads.drain(..) {
-            self.read_completed(place, answer);
+        for response in effects.reads.drain(..) {
+            self.read_completed(place, response);
         }
         self.queue_log(place, effects);
         self.queue_apply(place, effects);
@@ -205,7 +205,7 @@ impl World {
             match self.load(place, shard) {
                 Ok(record) => records.push(record),
                 Err(ShardRowsError::Removed { .. }) => self.counts.left += 1,
-                Err(ShardRowsError::Read(_)) if self.nodes[place].disk.is_damaged() => {
+                Err(ShardRowsError::Read(_)) if self.nodes[place].disk.is_corrupt() => {
                     return self.lose(place);
                 }
                 Err(error) => return self.fail("boot", format!("node {place}: {error}")),
@@ -221,7 +221,7 @@ impl World {
         // During setup nothing has been truncated, and requests are not retried.
         let sleeps = self.swarm.sleeps && self.phase != Phase::Setup;
         let marked = marked_shards(&node.disk);
-        process.damaged = marked.iter().map(|&shard| (shard, true)).collect();
+        process.corrupt = marked.iter().map(|&shard| (shard, true)).collect();
         let is_awake = |record: &ReplicaBoot| {
             !sleeps || record.shard == ShardId::SYSTEM || marked.contains(&record.shard)
         };
@@ -261,14 +261,14 @@ impl World {
         process.shards.insert(shard, seen);
         let term = lost_term(&record, boot::stored_promise(&node.disk, shard));
         if is_without_state(&record) {
-            process.damaged.insert(shard, true);
+            process.corrupt.insert(shard, true);
         }
         process.inbox.push(Input::Start(Box::new(record)));
         if term > 0 {
             process.inbox.push(Input::Forgot { shard, term });
         }
         if process.is_stopped(shard) {
-            process.inbox.push(Input::Damaged { shard, is_stopped: true });
+            process.inbox.push(Input::Corrupt { shard, is_stopped: true });
         }
     }
 

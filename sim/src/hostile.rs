@@ -40,7 +40,7 @@ pub(crate) struct MessageForger {
     noise: u64,
     is_plain: bool,
     /// Earlier messages: sender, receiver, message.
-    heard: VecDeque<(NodeId, NodeId, RaftMessage)>,
+    received: VecDeque<(NodeId, NodeId, RaftMessage)>,
     /// True until the first forged or corrupted message is sent.
     pub(crate) is_honest: bool,
 }
@@ -48,7 +48,7 @@ pub(crate) struct MessageForger {
 impl MessageForger {
     pub(crate) fn new(seed: u64) -> MessageForger {
         let chance = Chance::new(seed, Purpose::Hostile);
-        MessageForger { chance, noise: 0, is_plain: false, heard: VecDeque::new(), is_honest: true }
+        MessageForger { chance, noise: 0, is_plain: false, received: VecDeque::new(), is_honest: true }
     }
 
     /// Starts flipping bits in `per_million` of every million messages.
@@ -64,10 +64,10 @@ impl MessageForger {
     /// Remembers some messages for later replay.
     pub(crate) fn remember(&mut self, from: NodeId, to: NodeId, message: &RaftMessage) {
         if self.chance.below(REMEMBERED_ONE_IN) == 0 {
-            if self.heard.len() == REMEMBERED_MAX {
-                self.heard.pop_front();
+            if self.received.len() == REMEMBERED_MAX {
+                self.received.pop_front();
             }
-            self.heard.push_back((from, to, message.clone()));
+            self.received.push_back((from, to, message.clone()));
         }
     }
 
@@ -108,29 +108,29 @@ impl MessageForger {
 
 impl World {
     /// An unknown peer sends a message to a replica, as itself or in a member's name.
-    pub(crate) fn forge_from_unknown_peer(&mut self, trouble: FaultAction, place: usize) -> bool {
-        let Some(status) = self.replica_status(trouble, place) else { return false };
-        let number = NOBODY + trouble.pick % 1_000;
+    pub(crate) fn forge_from_unknown_peer(&mut self, injection: FaultAction, place: usize) -> bool {
+        let Some(status) = self.replica_status(injection, place) else { return false };
+        let number = NOBODY + injection.pick % 1_000;
         let members = &status.replicas;
-        let from = match trouble.other % 2 {
+        let from = match injection.other % 2 {
             0 => ReplicaId(number),
-            _ => members[trouble.other as usize % members.len()].replica_id,
+            _ => members[injection.other as usize % members.len()].replica_id,
         };
-        let lie = random_forgery(trouble.pick, &status);
+        let lie = random_forgery(injection.pick, &status);
         self.deliver_forged(place, NodeId(number), from, &status, lie)
     }
 
     /// A member sends a forged message: in another member's name, or about something that it may not decide.
-    pub(crate) fn forge_from_member(&mut self, trouble: FaultAction, place: usize) -> bool {
-        let Some(status) = self.replica_status(trouble, place) else { return false };
+    pub(crate) fn forge_from_member(&mut self, injection: FaultAction, place: usize) -> bool {
+        let Some(status) = self.replica_status(injection, place) else { return false };
         let others: Vec<_> =
             status.replicas.iter().filter(|one| one.replica_id != status.replica_id).collect();
-        let Some(liar) = others.get(trouble.other as usize % others.len().max(1)) else {
+        let Some(liar) = others.get(injection.other as usize % others.len().max(1)) else {
             return false;
         };
-        let other = others[(trouble.other as usize + 1) % others.len()];
-        if other.replica_id != liar.replica_id && trouble.pick.is_multiple_of(2) {
-            let lie = random_forgery(trouble.pick / 2, &status);
+        let other = others[(injection.other as usize + 1) % others.len()];
+        if other.replica_id != liar.replica_id && injection.pick.is_multiple_of(2) {
+            let lie = random_forgery(injection.pick / 2, &status);
             return self.deliver_forged(place, liar.node, other.replica_id, &status, lie);
         }
         let (term, last) = (status.term, status.last_index);
@@ -138,11 +138,11 @@ impl World {
         let own = self.places.get(&liar.node).and_then(|&at| self.nodes[at].seen(status.shard));
         let leads =
             status.leader == Some(liar.node) || own.is_some_and(|seen| seen.role == Role::Leader);
-        let lie = match trouble.pick / 2 % 6 {
+        let lie = match injection.pick / 2 % 6 {
             0 => append(&status, term, b"\xff poison"),
             1 => append(&status, term + 1, b"\xff poison"),
             2 => WireMessage {
-                kind: LOCAL[trouble.pick as usize / 12 % 4],
+                kind: LOCAL[injection.pick as usize / 12 % 4],
                 term,
                 ..WireMessage::default()
             },
@@ -162,16 +162,16 @@ impl World {
     }
 
     /// Replays an old message, from a removed member if there is one.
-    pub(crate) fn echo(&mut self, trouble: FaultAction) -> bool {
-        let heard = &self.hostile.heard;
+    pub(crate) fn echo(&mut self, injection: FaultAction) -> bool {
+        let received = &self.hostile.received;
         let is_gone = |from: &NodeId| !self.places.contains_key(from);
-        let gone: Vec<usize> = (0..heard.len()).filter(|&at| is_gone(&heard[at].0)).collect();
+        let gone: Vec<usize> = (0..received.len()).filter(|&at| is_gone(&received[at].0)).collect();
         let at = match gone.len() {
-            0 if heard.is_empty() => return false,
-            0 => trouble.pick as usize % heard.len(),
-            len => gone[trouble.pick as usize % len],
+            0 if received.is_empty() => return false,
+            0 => injection.pick as usize % received.len(),
+            len => gone[injection.pick as usize % len],
         };
-        let (from, to, message) = heard[at].clone();
+        let (from, to, message) = received[at].clone();
         self.hostile.is_honest = false;
         // The replayed message counts as a sign of life, and so delays failure detection.
         self.stale_replicas.clear();
@@ -179,8 +179,8 @@ impl World {
         true
     }
 
-    fn replica_status(&self, trouble: FaultAction, place: usize) -> Option<ReplicaStatus> {
-        let shard = ShardId(trouble.group as u64 % self.plans.len() as u64);
+    fn replica_status(&self, injection: FaultAction, place: usize) -> Option<ReplicaStatus> {
+        let shard = ShardId(injection.group as u64 % self.plans.len() as u64);
         let status = self.nodes[place].status(shard)?;
         // A replica that waits for its first snapshot has no state to lie about.
         (status.last_index > 0).then_some(status)

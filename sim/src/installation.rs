@@ -44,8 +44,8 @@ pub(crate) struct Installation {
 }
 
 impl Installation {
-    pub(crate) fn new(wanted: InstallSnapshot, is_damaged: bool) -> Installation {
-        let kind = match (wanted.keeps_log, is_damaged) {
+    pub(crate) fn new(wanted: InstallSnapshot, is_corrupt: bool) -> Installation {
+        let kind = match (wanted.keeps_log, is_corrupt) {
             (true, _) => Kind::State,
             (false, true) => Kind::Everything,
             (false, false) => Kind::Newer,
@@ -199,7 +199,7 @@ impl World {
         process.changing = None;
         node.incoming.remove(&shard);
         node.broken_installs.insert(shard);
-        process.damaged.insert(shard, true);
+        process.corrupt.insert(shard, true);
         self.counts.installs_failed += 1;
         self.report(|| format!("node {place} shard {shard} failed to install a snapshot"));
         self.give(
@@ -219,7 +219,7 @@ impl World {
         let node = &mut self.nodes[place];
         node.broken_installs.remove(&shard);
         let process = node.process.as_mut().expect("it installs");
-        self.counts.replicas_repaired += u64::from(process.damaged.remove(&shard).is_some());
+        self.counts.replicas_repaired += u64::from(process.corrupt.remove(&shard).is_some());
         if *keeps_log {
             // The replica's applied state was replaced, and the entries are reapplied.
             process.applied.retain(|(_, applied_by, _)| applied_by != replica_id);

@@ -226,7 +226,7 @@ impl Checker {
         let kept = (status.applied + 1).saturating_sub(status.first_index);
         let most = entries_max.saturating_add(entries_max / 4 + CAP_SLACK);
         let replica = self.replicas.entry(me).or_default();
-        let is_long = kept > most && !status.is_log_held && !status.is_damaged;
+        let is_long = kept > most && !status.is_log_held && !status.is_corrupt;
         replica.long_checks = if is_long { replica.long_checks + 1 } else { 0 };
         if replica.long_checks > LONG_CHECKS_MAX {
             let detail = format!("replica {me} keeps {kept} applied entries, limit {most}");

@@ -18,7 +18,7 @@ mod disk;
 mod faults;
 mod finale;
 mod fingerprint;
-mod hand_over;
+mod vault_move;
 mod host;
 mod hostile;
 mod installation;

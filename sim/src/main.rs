@@ -27,7 +27,7 @@ struct Arguments {
     #[arg(long, default_value_t = 20_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     events: u64,
     /// Replay the actions in this file instead of generating them.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "seed", "events", "sabotage", "blind", "hand_over"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "seed", "events", "sabotage", "blind", "vault_move"])]
     replay: Option<PathBuf>,
     /// Inject a deliberate bug.
     #[arg(long, value_name = "NAME")]
@@ -37,7 +37,7 @@ struct Arguments {
     blind: bool,
     /// Continuously move vaults between shards, including shards on other nodes.
     #[arg(long)]
-    hand_over: bool,
+    vault_move: bool,
     /// Write the actions of a failure here instead of to sim-<seed>.jsonl.
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
@@ -96,7 +96,7 @@ fn run_seeds(arguments: &Arguments) -> ExitCode {
         let mut options = Options::new(seed, arguments.events);
         options.sabotage = arguments.sabotage;
         options.is_blind = arguments.blind;
-        options.hands_over = arguments.hand_over;
+        options.moves_vaults = arguments.vault_move;
         options.keeps_trace = arguments.trace;
         let outcome = run(&options, None);
         counts.add(&outcome.counts);
@@ -144,9 +144,9 @@ fn report_failure(options: &Options, outcome: Outcome, arguments: &Arguments) ->
     }
     let path = arguments.save.clone().unwrap_or_else(|| PathBuf::from(format!("sim-{seed}.jsonl")));
     save(&path, options, &shrunk.actions);
-    let hand_over = if options.hands_over { " --hand-over" } else { "" };
+    let vault_move = if options.moves_vaults { " --vault-move" } else { "" };
     println!(
-        "to rerun the seed: cargo xtask sim{hand_over} --seed {seed} --events {}",
+        "to rerun the seed: cargo xtask sim{vault_move} --seed {seed} --events {}",
         options.events
     );
     ExitCode::from(1)

@@ -139,7 +139,7 @@ impl World {
     fn replace_next(&mut self, number: usize) {
         let plan = &mut self.plans[number];
         // The metadata rejects this during an ownership transfer: the new replica would not have the released vault.
-        if plan.change.is_some() || self.hand_overs.involves(plan.shard) {
+        if plan.change.is_some() || self.vault_moves.involves(plan.shard) {
             return;
         }
         let Some(LostMember { place: lost, replica_id: old, node, moves_away }) =
@@ -199,8 +199,8 @@ impl World {
         let mut places = (0..self.nodes.len()).map(|step| (near + step) % self.nodes.len());
         places.find(|&place| {
             let node = &self.nodes[place];
-            let is_sound = node.process.is_some() && !node.disk.is_damaged();
-            is_sound
+            let is_intact = node.process.is_some() && !node.disk.is_corrupt();
+            is_intact
                 && !plan.members.contains_key(&place)
                 && !boot::shards(&node.disk).contains(&shard)
         })

@@ -91,7 +91,7 @@ impl World {
             let at = self.arrival(from, to);
             let mut message = Box::new(out.message.clone());
             if !self.hostile.survives(&mut message) {
-                self.counts.damaged += 1;
+                self.counts.corrupt += 1;
                 continue;
             }
             self.hostile.remember(sender, out.node, &message);

@@ -64,7 +64,7 @@ pub(crate) struct Process {
     pub(crate) clocks: ClusterClock,
     pub(crate) guard: ClockGuard,
     /// The known corrupt replicas; true for those whose state machine is stopped.
-    pub(crate) damaged: BTreeMap<ShardId, bool>,
+    pub(crate) corrupt: BTreeMap<ShardId, bool>,
     pub(crate) leases: Leases,
     pub(crate) inbox: Vec<Input>,
     pub(crate) is_step_due: bool,
@@ -152,7 +152,7 @@ impl Process {
             applier: Applier::new(apply),
             clocks: ClusterClock::new(MEMBERS_UNKNOWN),
             guard: ClockGuard::default(),
-            damaged: BTreeMap::new(),
+            corrupt: BTreeMap::new(),
             leases: Leases::default(),
             inbox: Vec::new(),
             is_step_due: false,
@@ -180,7 +180,7 @@ impl Process {
 
     /// True if a replica's state machine gets no more entries.
     pub(crate) fn is_stopped(&self, shard: ShardId) -> bool {
-        self.damaged.get(&shard) == Some(&true)
+        self.corrupt.get(&shard) == Some(&true)
     }
 
     /// True if no step may be taken until the log stage reports.

@@ -94,7 +94,7 @@ impl World {
     /// Why a quiesced follower should be awake.
     fn stale_follower(&self, place: usize, status: &ReplicaStatus) -> Option<&'static str> {
         let leader = status.leader.and_then(|node| self.places.get(&node));
-        let Some(&leader) = leader.filter(|leader| self.is_heard(**leader, place)) else {
+        let Some(&leader) = leader.filter(|leader| self.is_reachable(**leader, place)) else {
             return Some("its leader's node is unresponsive");
         };
         let seen = self.nodes[leader].seen(status.shard);
@@ -106,20 +106,20 @@ impl World {
 
     /// Why a quiesced leader should be awake.
     fn stale_leader(&self, place: usize, status: &ReplicaStatus) -> Option<&'static str> {
-        let mut voters_heard = 1;
+        let mut voters_reachable = 1;
         for member in &status.members {
             let Some(&other) = self.places.get(&member.replica.node) else { continue };
             let is_voter = status.voters.contains(&member.replica.replica_id.0);
-            voters_heard += usize::from(is_voter && self.is_heard(other, place));
+            voters_reachable += usize::from(is_voter && self.is_reachable(other, place));
             let theirs = self.nodes[other].status(status.shard);
             let is_current = theirs.is_some_and(|theirs| {
-                (theirs.term, theirs.applied) == (status.term, status.applied) && !theirs.is_damaged
+                (theirs.term, theirs.applied) == (status.term, status.applied) && !theirs.is_corrupt
             });
             if !is_current && self.are_connected(place, other) {
                 return Some("a reachable member needs it");
             }
         }
-        (2 * voters_heard <= status.voters.len()).then_some("it has lost its quorum")
+        (2 * voters_reachable <= status.voters.len()).then_some("it has lost its quorum")
     }
 
     /// The first data shard that has an awake replica, in a run with quiescence.
@@ -139,12 +139,12 @@ impl World {
     }
 
     /// True if pings of one node may reach another.
-    fn is_heard(&self, from: usize, to: usize) -> bool {
+    fn is_reachable(&self, from: usize, to: usize) -> bool {
         let node = &self.nodes[from];
         node.process.is_some() && node.pauses == 0 && self.network.is_open(from, to)
     }
 
     fn are_connected(&self, one: usize, other: usize) -> bool {
-        self.is_ticking(other) && self.is_heard(one, other) && self.is_heard(other, one)
+        self.is_ticking(other) && self.is_reachable(one, other) && self.is_reachable(other, one)
     }
 }

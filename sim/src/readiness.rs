@@ -20,7 +20,7 @@ use crate::world::World;
 /// Ticks within which a leader has contacted a restarted node, as in production.
 const LEADER_CONTACT_TICKS: u32 = 20;
 /// Effectively disables the readiness timeout, after which the guarantee would not hold.
-const PATIENCE: Duration = Duration::from_secs(1_000_000);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(1_000_000);
 
 /// State of a process's readiness check.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ impl Watch {
     /// The state for a process that starts now.
     pub(crate) fn new(now: Micros, tick_ms: u64) -> Watch {
         let hearing_time = Duration::from_millis(tick_ms) * LEADER_CONTACT_TICKS;
-        Watch { since: now, replicas: ReplicaWatch::new(hearing_time, PATIENCE) }
+        Watch { since: now, replicas: ReplicaWatch::new(hearing_time, WAIT_TIMEOUT) }
     }
 }
 
@@ -61,8 +61,8 @@ impl World {
         }
         if are_ready {
             self.counts.polls_all_ready += 1;
-            let lacking = self.plans.iter().find_map(|plan| self.lacks_copy(plan));
-            if let Some(detail) = lacking {
+            let lagging = self.plans.iter().find_map(|plan| self.lacks_copy(plan));
+            if let Some(detail) = lagging {
                 self.fail("ready means safe", detail);
             }
         }
@@ -117,7 +117,7 @@ impl World {
         let replica = |node: NodeId, replica_id: ReplicaId| ShardReplica {
             in_old_set: leaving.is_some(),
             is_added: true,
-            ..ShardReplica::founding(node, replica_id)
+            ..ShardReplica::bootstrapping(node, replica_id)
         };
         let members = plan.members.iter().map(|(&place, &replica_id)| {
             let waiting = plan.lost.iter().find(|one| one.replica_id == replica_id);

@@ -81,7 +81,7 @@ fn check_vault(disk: &Disk, shard: ShardId, vault: VaultRef) -> Result<(), Strin
     check_chain(disk, vault, &row)?;
     check_state(disk, vault, &row)?;
     check_history_and_sessions(disk, vault, &row)?;
-    if disk.is_damaged() { Ok(()) } else { check_pages(disk, vault, &row) }
+    if disk.is_corrupt() { Ok(()) } else { check_pages(disk, vault, &row) }
 }
 
 /// Checks that a purged vault has no rows but its own, and that this one refers to none of the deleted ones.

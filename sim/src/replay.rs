@@ -44,7 +44,7 @@ struct Header {
     #[serde(default)]
     is_blind: bool,
     #[serde(default)]
-    hands_over: bool,
+    moves_vaults: bool,
     #[serde(default)]
     may_quiesce: bool,
 }
@@ -57,7 +57,7 @@ pub fn write(options: &Options, actions: &[Action]) -> String {
         events: options.events,
         sabotage: options.sabotage.map(Sabotage::name),
         is_blind: options.is_blind,
-        hands_over: options.hands_over,
+        moves_vaults: options.moves_vaults,
         may_quiesce: options.may_quiesce,
     };
     let line = |value: Result<String, serde_json::Error>| value.expect("plain data") + "\n";
@@ -95,8 +95,8 @@ pub fn read(text: &str) -> Result<(Options, Vec<Action>), ReplayError> {
         }
         actions.push(action);
     }
-    let Header { seed, events, is_blind, hands_over, may_quiesce, .. } = header;
+    let Header { seed, events, is_blind, moves_vaults, may_quiesce, .. } = header;
     let options =
-        Options { seed, events, sabotage, is_blind, keeps_trace: false, hands_over, may_quiesce };
+        Options { seed, events, sabotage, is_blind, keeps_trace: false, moves_vaults, may_quiesce };
     Ok((options, with_end(actions, 0)))
 }

@@ -88,7 +88,7 @@ impl Resize {
         let shard = self.entity().id;
         let body = command.encode().expect("the command is valid");
         let planned = plan(&body, 0, &self.entities).expect("the entities are whole");
-        if let SystemResult::Refused(_) = planned.result {
+        if let SystemResult::Rejected(_) = planned.result {
             return None;
         }
         for operation in planned.operations {

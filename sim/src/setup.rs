@@ -7,7 +7,7 @@ use ledger_shard_core::command::CommandKind;
 use ledger_shard_core::command::init_vault::InitVault;
 use ledger_shard_core::command::system::{
     ActivateVault, BootstrapCluster, CreateNamespace, CreateShards, CreateSibling, CreateVault,
-    Founder, Retention, SystemCommand,
+    InitialMember, Retention, SystemCommand,
 };
 use ledger_shard_core::effects::Input;
 use ledger_shard_core::entry::Command;
@@ -27,8 +27,8 @@ pub(crate) struct Step {
 }
 
 /// The setup commands that must be applied before the workload starts.
-pub(crate) fn steps(swarm: &Swarm, hands_over: bool) -> Vec<Step> {
-    let mut steps: Vec<Step> = directory(swarm, hands_over)
+pub(crate) fn steps(swarm: &Swarm, moves_vaults: bool) -> Vec<Step> {
+    let mut steps: Vec<Step> = directory(swarm, moves_vaults)
         .iter()
         .map(|command| {
             let body = command.encode().expect("the initial metadata commands are valid");
@@ -50,8 +50,8 @@ fn step(shard: ShardId, vault: VaultRef, kind: CommandKind, body: &[u8]) -> Step
 }
 
 /// The first entities of `_system`. It only has to know the vaults if they move.
-fn directory(swarm: &Swarm, hands_over: bool) -> Vec<SystemCommand> {
-    let founder = |place: usize| Founder {
+fn directory(swarm: &Swarm, moves_vaults: bool) -> Vec<SystemCommand> {
+    let initial_member = |place: usize| InitialMember {
         name: format!("node{place}"),
         store_id: StoreId([place as u8 + 1; 16]),
         public_key: [place as u8 + 1; 32],
@@ -60,19 +60,19 @@ fn directory(swarm: &Swarm, hands_over: bool) -> Vec<SystemCommand> {
     };
     let found = BootstrapCluster {
         cluster: ClusterId([1; 16]),
-        founded_at_ns: 1_767_000_000_000_000_000,
+        bootstrapped_at_ns: 1_767_000_000_000_000_000,
         feature_level: 1,
         replication_factor: 3,
         data_shards: swarm.shards.len() as u32 - 1,
         threshold: Threshold::Majority,
         domain: "sim.example".to_owned(),
-        founders: (0..swarm.nodes).map(founder).collect(),
+        initial_members: (0..swarm.nodes).map(initial_member).collect(),
     };
     let data_shards = found.data_shards;
     let created =
         |count| SystemCommand::CreateShards(CreateShards { count, replication_factor: 3 });
     let mut commands = vec![SystemCommand::BootstrapCluster(found)];
-    if !hands_over {
+    if !moves_vaults {
         commands.push(created(data_shards));
         return commands;
     }

@@ -104,7 +104,7 @@ impl World {
         let node = &mut self.nodes[place];
         let lies = self.options.sabotage == Some(Sabotage::WrongSnapshotRow);
         let cut = if fails { None } else { cut_rows(&node.disk, wanted, SnapshotId(id), lies) };
-        let is_damaged = cut.is_none() && !fails && self.has_corrupt_state(place, wanted.shard);
+        let is_corrupt = cut.is_none() && !fails && self.has_corrupt_state(place, wanted.shard);
         let node = &mut self.nodes[place];
         let manifest = cut.as_ref().map(|cut| Box::new(cut.manifest.clone()));
         let process = node.process.as_mut().expect("cuts of a running process");
@@ -116,7 +116,7 @@ impl World {
             None => self.counts.snapshots_failed += 1,
         }
         let (shard, to) = (wanted.shard, wanted.to.replica_id);
-        if is_damaged {
+        if is_corrupt {
             // Another replica can create it, and repair this one.
             self.unreadable(place, shard);
         }
@@ -181,13 +181,13 @@ impl World {
         // Applying the preceding entries may have found a corrupt row, which stops the process.
         let node = &mut self.nodes[place];
         let Some(process) = &mut node.process else { return };
-        let is_damaged = process.damaged.contains_key(&shard);
-        if is_damaged {
+        let is_corrupt = process.corrupt.contains_key(&shard);
+        if is_corrupt {
             let applied = process.core.status(shard).map_or(0, |status| status.applied);
             let last = node.replaced.entry(shard).or_default();
             *last = applied.max(*last);
         }
-        process.installing.insert(shard, Installation::new(wanted, is_damaged));
+        process.installing.insert(shard, Installation::new(wanted, is_corrupt));
         self.slow_work(place, Work::Install { shard, step: 0 });
     }
 
@@ -307,8 +307,8 @@ impl World {
     /// Checks that the installed rows match the manifest and each other.
     fn check_installed(&mut self, place: usize, manifest: &SnapshotManifest, plan: &Plan) {
         // Vaults that were newer locally are kept, and one of their rows may be corrupt.
-        let is_damaged = !plan.left.is_empty() || self.has_corrupt_state(place, manifest.shard);
-        if self.options.is_blind || is_damaged {
+        let is_corrupt = !plan.left.is_empty() || self.has_corrupt_state(place, manifest.shard);
+        if self.options.is_blind || is_corrupt {
             return;
         }
         match recompute::check(&self.nodes[place].disk, manifest.shard, &manifest.row, true) {

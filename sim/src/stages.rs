@@ -19,7 +19,7 @@ use ledger_shard_core::view::{Family, RowWrite, StateView};
 use ledger_types::ReplicaId;
 
 use crate::boot::{delete, put, stored_promise};
-use crate::disk::{DAMAGE, Disk};
+use crate::disk::{CORRUPTION, Disk};
 use crate::node::{ApplyJob, LogJob, PendingSync};
 use crate::world::{Sabotage, Work, World};
 
@@ -37,10 +37,10 @@ impl World {
             match job {
                 LogJob::Write { persist, truncations } => {
                     work.batches += 1;
-                    let (damaged, others): (Vec<&TruncateLog>, Vec<&TruncateLog>) =
+                    let (corrupt, others): (Vec<&TruncateLog>, Vec<&TruncateLog>) =
                         truncations.iter().partition(|one| one.replaced.is_some());
                     // Must come first, because the step may have a newer hard state.
-                    for one in damaged {
+                    for one in corrupt {
                         node.logs_lost.insert(one.shard, one.index);
                         add_truncation(&mut rows, one);
                     }
@@ -192,7 +192,7 @@ impl World {
                 self.fail(invariant, format!("node {place}: {detail}"));
             }
         }
-        let outcome = self.hand_overs.written(&rows);
+        let outcome = self.vault_moves.written(&rows);
         self.require(outcome);
         let node = &mut self.nodes[place];
         let process = node.process.as_mut().expect("still running");
@@ -210,7 +210,7 @@ impl World {
         }
         self.counts.blocks += blocks.len() as u64;
         self.compare_checkpoints(place, &checkpoints);
-        self.answer(place, replies, waiting);
+        self.reply(place, replies, waiting);
         Ok(())
     }
 
@@ -222,7 +222,7 @@ impl World {
                 Ok(root) if root == one.root => self.counts.checkpoints += 1,
                 // The vault was purged in the same batch.
                 Err(QueryError::UnknownVault) if self.checker.may_be_purged(one.vault) => {}
-                Err(QueryError::Fault(fault)) if fault == DAMAGE => {
+                Err(QueryError::Fault(fault)) if fault == CORRUPTION => {
                     self.unreadable(place, self.owner_at(place, one.vault));
                 }
                 other => {
@@ -233,7 +233,7 @@ impl World {
     }
 
     /// Responds to the clients of applied commands. Without a result, the outcome is reported as unknown.
-    fn answer(&mut self, place: usize, replies: Vec<CommandReply>, waiting: &[ProposedCommand]) {
+    fn reply(&mut self, place: usize, replies: Vec<CommandReply>, waiting: &[ProposedCommand]) {
         if waiting.is_empty() {
             return;
         }

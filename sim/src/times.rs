@@ -51,8 +51,8 @@ impl World {
         let retention_ns = self.swarm.purge_after_us * 1_000;
         let row = query::stored_row(&self.nodes[place].disk, vault);
         let is_due = row.is_ok_and(|row| query::is_purge_due(&row, retention_ns, now_ns));
-        if let (true, Some(asked)) = (is_due, self.checker.delete_requested(vault)) {
-            let passed_ns = (self.now - asked) * 1_000;
+        if let (true, Some(requested)) = (is_due, self.checker.delete_requested(vault)) {
+            let passed_ns = (self.now - requested) * 1_000;
             if passed_ns + WRONG_MAX_NS < retention_ns {
                 let detail = format!("node {place} purges {vault} after {passed_ns} ns");
                 self.fail("no premature expiry", detail);

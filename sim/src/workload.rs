@@ -15,7 +15,7 @@ use ledger_shard_core::command::record_checkpoint::RecordCheckpoint;
 use ledger_shard_core::command::seal_vault::SealVault;
 use ledger_shard_core::command::system::{CreateNamespace, FIRST_OWNER_EPOCH, SystemCommand};
 use ledger_shard_core::command::{WriteCommand, WriteResult};
-use ledger_shard_core::effects::{Input, ReadResponse, Refusal, Token};
+use ledger_shard_core::effects::{Input, ReadResponse, Rejection, Token};
 use ledger_shard_core::entry::Command;
 use ledger_shard_core::query::{self, QueryError};
 use ledger_shard_core::rows::{VaultRow, VaultStatus};
@@ -25,7 +25,7 @@ pub(crate) use self::tracked_request::{DeletionStep, State, TrackedRequest};
 use crate::actions::{Request, RequestKind};
 use crate::chance::{Chance, Purpose};
 use crate::clock::{Micros, world_ns};
-use crate::disk::DAMAGE;
+use crate::disk::CORRUPTION;
 use crate::swarm::Swarm;
 use crate::world::{Event, Phase, Sabotage, World};
 
@@ -42,7 +42,7 @@ pub(crate) const EPOCH: OwnerEpoch = FIRST_OWNER_EPOCH;
 const UNREACHABLE_LOG_SIZE: u64 = 1 << 40;
 
 /// True if the checkpoint of this request must be rejected because its size is too large.
-pub(crate) fn asks_beyond(id: usize) -> bool {
+pub(crate) fn requests_beyond(id: usize) -> bool {
     id.is_multiple_of(16)
 }
 
@@ -151,8 +151,8 @@ impl Clients {
     pub(crate) fn describe_busy(&self) -> String {
         let busy = self.clients.iter().filter_map(|client| client.busy);
         let text = busy.map(|id| {
-            let asked = &self.requests[id];
-            format!("{id} on shard {} (attempt {})", asked.shard, asked.attempt)
+            let requested = &self.requests[id];
+            format!("{id} on shard {} (attempt {})", requested.shard, requested.attempt)
         });
         text.collect::<Vec<_>>().join(", ")
     }
@@ -308,11 +308,11 @@ impl World {
     /// Sends the request to its current node.
     fn attempt(&mut self, id: usize) {
         let vault = self.clients.requests[id].vault;
-        let (shard, owner_epoch) = self.hand_overs.cached_owner(vault);
-        let asked = &mut self.clients.requests[id];
-        asked.attempt += 1;
-        (asked.shard, asked.owner_epoch) = (shard, owner_epoch);
-        let (attempt, place) = (asked.attempt, asked.node);
+        let (shard, owner_epoch) = self.vault_moves.cached_owner(vault);
+        let requested = &mut self.clients.requests[id];
+        requested.attempt += 1;
+        (requested.shard, requested.owner_epoch) = (shard, owner_epoch);
+        let (attempt, place) = (requested.attempt, requested.node);
         self.after(
             ATTEMPT_TIMEOUT_US,
             Event::Client(DueAttempt { request: id, attempt, is_timeout: true }),
@@ -341,9 +341,9 @@ impl World {
 
     /// The command of a request. `None` for a checkpoint of a vault that the node cannot read, and so not sign.
     fn encode(&mut self, place: usize, id: usize) -> Option<Vec<u8>> {
-        let asked = &self.clients.requests[id];
-        self.clients.attempts_made += u64::from(asked.kind != RequestKind::Checkpoint);
-        let (kind, body) = match (asked.kind, asked.ending) {
+        let requested = &self.clients.requests[id];
+        self.clients.attempts_made += u64::from(requested.kind != RequestKind::Checkpoint);
+        let (kind, body) = match (requested.kind, requested.ending) {
             (RequestKind::Checkpoint, _) => {
                 (CommandKind::RecordCheckpoint, self.encode_checkpoint(place, id)?)
             }
@@ -357,15 +357,15 @@ impl World {
             _ => {
                 let write = WriteCommand {
                     tx_id: TxId(u128::from(self.clients.attempts_made).to_be_bytes()),
-                    client: format!("client{}", asked.client),
-                    dedup: asked.dedup,
+                    client: format!("client{}", requested.client),
+                    dedup: requested.dedup,
                     actor: format!("request{id}"),
-                    operations: asked.operations.clone(),
+                    operations: requested.operations.clone(),
                 };
                 (CommandKind::Write, write.encode())
             }
         };
-        let (vault, owner_epoch) = (asked.vault, asked.owner_epoch);
+        let (vault, owner_epoch) = (requested.vault, requested.owner_epoch);
         Some(Command { kind: kind as u8, vault, owner_epoch, body: &body }.encode())
     }
 
@@ -376,9 +376,9 @@ impl World {
         let row = query::stored_row(disk, vault);
         let is_purged = row.as_ref().is_ok_and(|row| row.status == VaultStatus::Purged);
         let tip = row.map_or(0, |row| row.log_size);
-        let size = if asks_beyond(id) { UNREACHABLE_LOG_SIZE } else { 1 + id as u64 % tip.max(1) };
+        let size = if requests_beyond(id) { UNREACHABLE_LOG_SIZE } else { 1 + id as u64 % tip.max(1) };
         // A purged vault has no log to sign; any checkpoint of it must be rejected.
-        let root = match asks_beyond(id) || is_purged {
+        let root = match requests_beyond(id) || is_purged {
             true => Digest::ZERO,
             false => query::log_root(disk, vault, size).ok()?,
         };
@@ -391,14 +391,14 @@ impl World {
 
     /// A client timer fired: an attempt timed out, or the next one is due.
     pub(crate) fn client_due(&mut self, due: DueAttempt) {
-        let asked = &mut self.clients.requests[due.request];
-        if asked.state != State::Open || asked.attempt != due.attempt {
+        let requested = &mut self.clients.requests[due.request];
+        if requested.state != State::Open || requested.attempt != due.attempt {
             return;
         }
         if !due.is_timeout {
             return self.attempt(due.request);
         }
-        asked.may_be_logged = true;
+        requested.may_be_logged = true;
         self.counts.timeouts += 1;
         self.again(due.request, None);
     }
@@ -407,12 +407,12 @@ impl World {
     fn again(&mut self, id: usize, hint: Option<usize>) {
         let nodes = self.nodes.len();
         let is_over = self.now >= self.clients.requests[id].begun + RETRY_TIMEOUT_US;
-        let asked = &self.clients.requests[id];
-        let contract = self.clients.clients[asked.client].contract;
+        let requested = &self.clients.requests[id];
+        let contract = self.clients.clients[requested.client].contract;
         // A client with sequence numbers cannot reuse one, so it has to learn the outcome.
-        let is_read = asked.kind == RequestKind::Read;
-        let must_know = contract == Contract::Counted && !is_read && asked.may_be_logged;
-        let may_repeat = is_read || !asked.may_be_logged || contract != Contract::Plain;
+        let is_read = requested.kind == RequestKind::Read;
+        let must_know = contract == Contract::Counted && !is_read && requested.may_be_logged;
+        let may_repeat = is_read || !requested.may_be_logged || contract != Contract::Plain;
         let is_recovering = matches!(self.phase, Phase::Recovering(_)) && may_repeat;
         if (is_over && !must_know && !is_recovering) || !may_repeat {
             return self.end_request(id, State::Unknown);
@@ -420,28 +420,28 @@ impl World {
         let chance = &mut self.clients.chance;
         let node = hint.unwrap_or_else(|| chance.place(nodes));
         let wait_us = 5_000 + chance.below(100_000);
-        let asked = &mut self.clients.requests[id];
-        asked.node = node;
+        let requested = &mut self.clients.requests[id];
+        requested.node = node;
         // Responses to earlier attempts are ignored from here on.
-        asked.attempt += 1;
-        let attempt = asked.attempt;
+        requested.attempt += 1;
+        let attempt = requested.attempt;
         self.after(wait_us, Event::Client(DueAttempt { request: id, attempt, is_timeout: false }));
     }
 
     fn end_request(&mut self, id: usize, state: State) {
-        let asked = &mut self.clients.requests[id];
-        asked.state = state;
+        let requested = &mut self.clients.requests[id];
+        requested.state = state;
         self.print.number(id as u64 * 4 + state as u64);
-        let client = &mut self.clients.clients[asked.client];
+        let client = &mut self.clients.clients[requested.client];
         client.busy = None;
-        if let (Dedup::Sequence(sequence), State::Acknowledged) = (asked.dedup, state)
-            && asked.kind != RequestKind::Read
+        if let (Dedup::Sequence(sequence), State::Acknowledged) = (requested.dedup, state)
+            && requested.kind != RequestKind::Read
         {
-            client.sequences.insert(asked.vault, sequence);
+            client.sequences.insert(requested.vault, sequence);
         }
         match state {
             State::Acknowledged => self.counts.acknowledged += 1,
-            State::Refused => self.counts.conditions_failed += 1,
+            State::Rejected => self.counts.conditions_failed += 1,
             State::Unknown | State::Open => self.counts.unknown += 1,
         }
     }
@@ -450,8 +450,8 @@ impl World {
     fn waiting(&mut self, token: Token) -> Option<usize> {
         match self.clients.take(token) {
             Some(Waiter::Request { request, attempt }) => {
-                let asked = &self.clients.requests[request];
-                (asked.state == State::Open && asked.attempt == attempt).then_some(request)
+                let requested = &self.clients.requests[request];
+                (requested.state == State::Open && requested.attempt == attempt).then_some(request)
             }
             Some(Waiter::Setup { step }) => {
                 self.setup[step].is_requested = false;
@@ -466,21 +466,21 @@ impl World {
     }
 
     /// Handles a request that the core rejected.
-    pub(crate) fn refused(&mut self, token: Token, refusal: Refusal) {
+    pub(crate) fn rejected(&mut self, token: Token, rejection: Rejection) {
         let Some(id) = self.waiting(token) else { return };
         let mut hint = None;
-        match refusal {
-            Refusal::OutcomeUnknown => self.clients.requests[id].may_be_logged = true,
-            Refusal::NotLeader(Some(node)) => hint = self.places.get(&node).copied(),
+        match rejection {
+            Rejection::OutcomeUnknown => self.clients.requests[id].may_be_logged = true,
+            Rejection::NotLeader(Some(node)) => hint = self.places.get(&node).copied(),
             _ => {}
         }
-        self.counts.refusals += 1;
+        self.counts.rejections += 1;
         self.again(id, hint);
     }
 
     /// A command was applied, but its result is unknown.
     pub(crate) fn unanswered(&mut self, token: Token) {
-        self.refused(token, Refusal::OutcomeUnknown);
+        self.rejected(token, Rejection::OutcomeUnknown);
     }
 
     /// A command was applied with this result.
@@ -493,12 +493,12 @@ impl World {
         let Some(id) = self.waiting(token) else { return };
         let is_elsewhere =
             matches!(result, CommandResult::WrongShard { .. } | CommandResult::UnknownVault);
-        if self.hand_overs.is_on() && is_elsewhere {
+        if self.vault_moves.is_on() && is_elsewhere {
             return self.again(id, None);
         }
         self.counts.checked += 1;
-        let asked = &self.clients.requests[id];
-        let outcome = self.checker.answered(asked, id, &result);
+        let requested = &self.clients.requests[id];
+        let outcome = self.checker.replied(requested, id, &result);
         self.require(outcome);
         self.report(|| format!("request {id} got a response from node {place}: {result:?}"));
         let ending = self.clients.requests[id].ending;
@@ -518,11 +518,11 @@ impl World {
             CommandResult::VaultDeleted if ending == Some(DeletionStep::Delete) => {
                 State::Acknowledged
             }
-            _ => State::Refused,
+            _ => State::Rejected,
         };
-        let asked = &mut self.clients.requests[id];
-        if state == State::Acknowledged && asked.repeats && asked.dedup != Dedup::None {
-            (asked.repeats, asked.may_be_logged) = (false, true);
+        let requested = &mut self.clients.requests[id];
+        if state == State::Acknowledged && requested.repeats && requested.dedup != Dedup::None {
+            (requested.repeats, requested.may_be_logged) = (false, true);
             self.counts.repeats += 1;
             return self.again(id, Some(place));
         }
@@ -530,37 +530,37 @@ impl World {
     }
 
     /// Handles the core's response to a read.
-    pub(crate) fn read_completed(&mut self, place: usize, answer: ReadResponse) {
-        match answer.result {
-            Ok(_) if !self.confirm_read(place, answer.token) => {
-                self.refused(answer.token, Refusal::NotLeader(None));
+    pub(crate) fn read_completed(&mut self, place: usize, reply: ReadResponse) {
+        match reply.result {
+            Ok(_) if !self.confirm_read(place, reply.token) => {
+                self.rejected(reply.token, Rejection::NotLeader(None));
             }
             Ok(_) => {
-                if let Some(id) = self.waiting(answer.token) {
+                if let Some(id) = self.waiting(reply.token) {
                     self.read_here(place, id);
                 }
             }
-            Err(refusal) => self.refused(answer.token, refusal),
+            Err(rejection) => self.rejected(reply.token, rejection),
         }
     }
 
     /// Reads from a node's rows and passes the result to the client.
     fn read_here(&mut self, place: usize, id: usize) {
-        let asked = &self.clients.requests[id];
-        if self.is_installing(place, asked.shard) {
+        let requested = &self.clients.requests[id];
+        if self.is_installing(place, requested.shard) {
             return self.again(id, None);
         }
         let disk = &self.nodes[place].disk;
         let is_owned = |row: VaultRow| {
-            !row.is_released && (row.owner, row.owner_epoch) == (asked.shard, asked.owner_epoch)
+            !row.is_released && (row.owner, row.owner_epoch) == (requested.shard, requested.owner_epoch)
         };
-        if self.hand_overs.is_on() && !query::stored_row(disk, asked.vault).is_ok_and(is_owned) {
+        if self.vault_moves.is_on() && !query::stored_row(disk, requested.vault).is_ok_and(is_owned) {
             return self.again(id, None);
         }
-        match query::entity(disk, asked.vault, &asked.key, None, 0) {
+        match query::entity(disk, requested.vault, &requested.key, None, 0) {
             Ok((height, entity)) => {
                 let found = entity.map(|entity| (entity.version, entity.value));
-                let outcome = self.checker.read(asked, height, found.as_ref());
+                let outcome = self.checker.read(requested, height, found.as_ref());
                 self.counts.checked += 1;
                 self.counts.reads += 1;
                 self.require(outcome);
@@ -569,14 +569,14 @@ impl World {
                 });
                 self.end_request(id, State::Acknowledged);
             }
-            Err(QueryError::UnknownVault) if self.checker.may_be_purged(asked.vault) => {
+            Err(QueryError::UnknownVault) if self.checker.may_be_purged(requested.vault) => {
                 self.counts.reads_of_purged += 1;
-                self.end_request(id, State::Refused);
+                self.end_request(id, State::Rejected);
             }
             Err(QueryError::UnknownVault) if self.options.sabotage == Some(Sabotage::StaleRead) => {
                 self.again(id, None);
             }
-            Err(QueryError::Fault(fault)) if fault == DAMAGE => {
+            Err(QueryError::Fault(fault)) if fault == CORRUPTION => {
                 self.unreadable(place, self.clients.requests[id].shard);
                 self.again(id, None);
             }

@@ -15,7 +15,7 @@ use crate::clock::Micros;
 use crate::destruction::RemovedReplicas;
 use crate::faults::Repair;
 use crate::fingerprint::{self, Fingerprint};
-use crate::hand_over::VaultMoves;
+use crate::vault_move::VaultMoves;
 use crate::hostile::MessageForger;
 use crate::invariants::Checker;
 use crate::members::ShardPlan;
@@ -49,7 +49,7 @@ pub struct Options {
     /// Keep the last events as text.
     pub keeps_trace: bool,
     /// Vaults move between shards.
-    pub hands_over: bool,
+    pub moves_vaults: bool,
     /// The seed decides whether idle shards quiesce. False in replays that were recorded without quiescence.
     pub may_quiesce: bool,
 }
@@ -57,14 +57,14 @@ pub struct Options {
 impl Options {
     /// Options for a run of `seed` without an injected bug or a trace.
     pub fn new(seed: u64, events: u64) -> Options {
-        let (is_blind, keeps_trace, hands_over) = (false, false, false);
+        let (is_blind, keeps_trace, moves_vaults) = (false, false, false);
         Options {
             seed,
             events,
             sabotage: None,
             is_blind,
             keeps_trace,
-            hands_over,
+            moves_vaults,
             may_quiesce: true,
         }
     }
@@ -129,7 +129,7 @@ pub(crate) enum Event {
     Work { place: usize, boot: u64, work: Work },
     Unreachable { place: usize, node: NodeId },
     Client(DueAttempt),
-    Repair { epoch: u64, mend: Repair },
+    Repair { epoch: u64, repair: Repair },
     Poll,
     Act(Action),
 }
@@ -180,7 +180,7 @@ pub(crate) struct World {
     pub(crate) disks: Chance,
     pub(crate) clients: Clients,
     pub(crate) setup: Vec<Step>,
-    pub(crate) hand_overs: VaultMoves,
+    pub(crate) vault_moves: VaultMoves,
     pub(crate) checker: Checker,
     /// The highest index of each shard that any replica has applied.
     pub(crate) applied_max: BTreeMap<ShardId, u64>,
@@ -210,7 +210,7 @@ impl World {
         }
         let seed = options.seed;
         quiescence::draw(&options, &mut swarm);
-        let hand_overs = VaultMoves::new(seed, options.hands_over, &mut swarm);
+        let vault_moves = VaultMoves::new(seed, options.moves_vaults, &mut swarm);
         let source = match given {
             Some(mut list) => {
                 list.reverse();
@@ -233,8 +233,8 @@ impl World {
             hostile: MessageForger::new(seed),
             disks: Chance::new(seed, Purpose::Disks),
             clients: Clients::new(seed, &swarm),
-            setup: setup::steps(&swarm, options.hands_over),
-            hand_overs,
+            setup: setup::steps(&swarm, options.moves_vaults),
+            vault_moves,
             checker: Checker::new(options.is_blind),
             applied_max: BTreeMap::new(),
             phase: Phase::Setup,
@@ -336,9 +336,9 @@ impl World {
             Event::Work { place, boot, work } => self.work(place, boot, work),
             Event::Unreachable { place, node } => self.give(place, Input::Unreachable(node)),
             Event::Client(due) => self.client_due(due),
-            Event::Repair { epoch, mend } => {
+            Event::Repair { epoch, repair } => {
                 if epoch == self.heal_epoch {
-                    self.mend(mend);
+                    self.repair(repair);
                 }
             }
             Event::Poll => self.poll(),
@@ -439,9 +439,9 @@ impl World {
                 }
                 self.next_action();
             }
-            Act::Fault(trouble) => {
-                self.report(|| format!("fault {trouble:?}"));
-                self.trouble(trouble);
+            Act::Fault(injection) => {
+                self.report(|| format!("fault {injection:?}"));
+                self.injection(injection);
                 self.next_action();
             }
             Act::Heal => self.heal(),

@@ -14,11 +14,11 @@ const SEEDS_TO_FIND: u64 = 200;
 
 /// Runs the first `seeds` seeds, asserts that every invariant holds, and returns the sum of their counts.
 #[expect(clippy::print_stdout, reason = "shown when the test fails")]
-fn run_seeds(seeds: u64, hands_over: bool) -> Counts {
+fn run_seeds(seeds: u64, moves_vaults: bool) -> Counts {
     let mut counts = Counts::default();
-    let flag = if hands_over { " --hand-over" } else { "" };
+    let flag = if moves_vaults { " --vault-move" } else { "" };
     for seed in 1..=seeds {
-        let outcome = run(&Options { hands_over, ..Options::new(seed, EVENTS) }, None);
+        let outcome = run(&Options { moves_vaults, ..Options::new(seed, EVENTS) }, None);
         if let Some(violation) = outcome.violation {
             panic!("seed {seed}: {violation}; reproduce with: cargo xtask sim{flag} --seed {seed}");
         }
@@ -39,7 +39,7 @@ fn invariants_hold_for_the_first_seeds() {
 #[test]
 fn invariants_hold_for_the_first_seeds_with_vault_moves() {
     let counts = run_seeds(QUICK_SEEDS / 2, true);
-    assert!(counts.hand_overs > QUICK_SEEDS, "vaults move: {}", counts.hand_overs);
+    assert!(counts.vault_moves > QUICK_SEEDS, "vaults move: {}", counts.vault_moves);
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn runs_and_replays_are_deterministic() {
 #[ignore = "make test-all"]
 fn vaults_change_hands_while_everything_goes_wrong() {
     let counts = run_seeds(SEEDS / 2, true);
-    assert!(counts.hand_overs > SEEDS, "vaults move: {}", counts.hand_overs);
+    assert!(counts.vault_moves > SEEDS, "vaults move: {}", counts.vault_moves);
     assert!(counts.relocations > SEEDS / 10, "to other nodes: {}", counts.relocations);
     assert!(counts.drivers_crashed > SEEDS / 10, "drivers crash: {}", counts.drivers_crashed);
     assert!(counts.snapshots_installed > 100, "snapshots: {}", counts.snapshots_installed);
@@ -127,7 +127,7 @@ fn find(sabotage: Sabotage, is_blind: bool) -> (Options, Outcome) {
     for seed in 1..=SEEDS_TO_FIND {
         let mut options = Options::new(seed, EVENTS);
         (options.sabotage, options.is_blind) = (Some(sabotage), is_blind);
-        options.hands_over = sabotage == Sabotage::EarlyDecision;
+        options.moves_vaults = sabotage == Sabotage::EarlyDecision;
         let outcome = run(&options, None);
         if outcome.violation.is_some() {
             return (options, outcome);
@@ -153,7 +153,7 @@ fn regression_replays_pass() {
     for text in [
         include_str!("../replays/stranger_of_an_earlier_term.jsonl"),
         // A simulator bug: a process that had stopped because of a corrupt row sent one more response.
-        include_str!("../replays/reads_behind_a_damaged_row.jsonl"),
+        include_str!("../replays/reads_behind_a_corrupt_row.jsonl"),
         // A checker bug: acknowledgements sent after their term had ended were reported as violations.
         include_str!("../replays/late_acknowledgement_of_an_ended_term.jsonl"),
         include_str!("../replays/acknowledgement_of_entries_that_one_sync_replaced.jsonl"),
@@ -172,13 +172,13 @@ fn regression_replays_pass() {
         // A snapshot was fetched twice, and the second time deleted the files that were being installed.
         include_str!("../replays/files_of_a_repair_and_of_a_snapshot.jsonl"),
         // A leaving leader transferred leadership to a replica not yet known to be corrupt, and got it back.
-        include_str!("../replays/damaged_replica_and_a_leader_that_leaves.jsonl"),
+        include_str!("../replays/corrupt_replica_and_a_leader_that_leaves.jsonl"),
         // A new node mistook the median of three different clocks for a majority agreement.
         include_str!("../replays/clock_in_the_middle_of_three.jsonl"),
         // A log was corrupted before the first election, when no second copy of its term existed yet.
-        include_str!("../replays/log_damaged_before_the_first_election.jsonl"),
+        include_str!("../replays/log_corrupt_before_the_first_election.jsonl"),
         // The corrupt hard state of an empty log was never rewritten, which blocked a vault move to its shard forever.
-        include_str!("../replays/damaged_bounds_of_an_idle_log.jsonl"),
+        include_str!("../replays/corrupt_bounds_of_an_idle_log.jsonl"),
         // A checker bug: a shard repaired with an older state lists a vault that it is about to release again.
         include_str!("../replays/older_state_of_a_shard_that_gave_a_vault_away.jsonl"),
         // A replica without state and with a part of its log voted as if its log were empty: a committed entry was lost.
@@ -186,9 +186,9 @@ fn regression_replays_pass() {
         // A simulator bug: an installation replanned its vaults in its last step, and one of them had lost its rows.
         include_str!("../replays/vault_whose_owner_left_during_an_installation.jsonl"),
         // A simulator bug: a vault's corrupt rows were never deleted from a node that its next shard had left.
-        include_str!("../replays/damaged_rows_that_a_vault_left_behind.jsonl"),
+        include_str!("../replays/corrupt_rows_that_a_vault_left_behind.jsonl"),
         // A simulator bug: a corrupt row was lost in a crash, and its replica's repair never finished.
-        include_str!("../replays/damaged_row_that_a_crash_removed.jsonl"),
+        include_str!("../replays/corrupt_row_that_a_crash_removed.jsonl"),
         // A simulator bug: a shard was repaired with a state from before an adoption, and could not apply that again.
         include_str!("../replays/adoption_after_a_repair_with_an_older_state.jsonl"),
     ] {
@@ -261,8 +261,8 @@ fn replay_rejects_invalid_action_files() {
         (format!("{header}\n{}\n{}", fault(9), fault(8)), "line 3: timestamp is earlier"),
         (format!("{header}\n{}", fault(9).replace("crash", "quake")), "line 2:"),
     ] {
-        let refused = replay::read(&text).expect_err("it is refused").to_string();
-        assert!(refused.starts_with(expected), "{refused:?} instead of {expected:?}");
+        let rejected = replay::read(&text).expect_err("it is refused").to_string();
+        assert!(rejected.starts_with(expected), "{rejected:?} instead of {expected:?}");
     }
     assert!(replay::read(&format!("{header}\n{}", fault(9))).is_ok());
 }

@@ -12,7 +12,7 @@ use ledger_proto::v1::vault_move_service_server::VaultMoveService;
 use ledger_proto::{method, v1};
 use ledger_router::VaultLookup;
 use ledger_router::planner::PlanBlocker;
-use ledger_shard::system::hand_over::HAND_OVER_VAULTS_MAX;
+use ledger_shard::system::vault_move::VAULTS_PER_MOVE_MAX;
 use ledger_shard::system::{BeginVaultMove, CloseShard, CreateSibling};
 use ledger_shard::{SystemCommand, SystemRejection, SystemResult};
 use ledger_types::{OwnerEpoch, ShardId, VaultRef};
@@ -64,7 +64,7 @@ impl VaultMoveService for Api {
         let (call, message) = Call::begin(&self.slot, request)?;
         let command = CreateSibling { shard: named_shard(message.shard_id)? };
         let local = async |_| {
-            let (shard_id, obstacle) = match change(&call, &SystemCommand::CreateSibling(command))
+            let (shard_id, blocker) = match change(&call, &SystemCommand::CreateSibling(command))
                 .await?
             {
                 Ok(SystemResult::SiblingReady { shard, .. }) => {
@@ -73,9 +73,9 @@ impl VaultMoveService for Api {
                 Ok(_) => {
                     return Err(Failure::Internal("unexpected result type for creating a shard"));
                 }
-                Err(obstacle) => (None, obstacle),
+                Err(blocker) => (None, blocker),
             };
-            Ok(v1::CreateSiblingShardResponse { shard_id, obstacle })
+            Ok(v1::CreateSiblingShardResponse { shard_id, blocker })
         };
         Ok(call.serve(method::CREATE_SIBLING_SHARD, VaultRef::SYSTEM, message, local).await?)
     }
@@ -87,8 +87,8 @@ impl VaultMoveService for Api {
         let (call, message) = Call::begin(&self.slot, request)?;
         let command = CloseShard { shard: named_shard(message.shard_id)? };
         let local = async |_| {
-            let obstacle = close(&call, &SystemCommand::CloseShard(command)).await?;
-            Ok(v1::RemoveShardResponse { obstacle })
+            let blocker = close(&call, &SystemCommand::CloseShard(command)).await?;
+            Ok(v1::RemoveShardResponse { blocker })
         };
         Ok(call.serve(method::REMOVE_SHARD, VaultRef::SYSTEM, message, local).await?)
     }
@@ -105,8 +105,8 @@ impl TryFrom<&v1::MoveVaultsRequest> for Wanted {
     type Error = Failure;
 
     fn try_from(message: &v1::MoveVaultsRequest) -> Result<Wanted, Failure> {
-        if !(1..=HAND_OVER_VAULTS_MAX).contains(&message.vaults.len()) {
-            let problem = format!("vaults must have 1 to {HAND_OVER_VAULTS_MAX} items");
+        if !(1..=VAULTS_PER_MOVE_MAX).contains(&message.vaults.len()) {
+            let problem = format!("vaults must have 1 to {VAULTS_PER_MOVE_MAX} items");
             return Err(Failure::field("vaults", problem));
         }
         let vaults = message.vaults.iter().map(vault_of).collect::<Result<Vec<_>, Failure>>();
@@ -179,22 +179,22 @@ impl Wanted {
         };
         match moved {
             Ok(MoveOutcome { owner, owner_epoch, duration }) => {
-                let obstacle = match self.dry_run || owner == target {
+                let blocker = match self.dry_run || owner == target {
                     true => String::new(),
                     false => {
                         "a node did not confirm in time; see the log of the _system leader for its name"
                             .to_owned()
                     }
                 };
-                Ok(move_response(owner, owner_epoch, duration, obstacle))
+                Ok(move_response(owner, owner_epoch, duration, blocker))
             }
-            Err(error) => refused(call, error, source, first_epoch),
+            Err(error) => rejected(call, error, source, first_epoch),
         }
     }
 }
 
 /// Builds the response for a move that changed nothing or whose outcome is unknown.
-fn refused(
+fn rejected(
     call: &Call,
     error: MoveError,
     owner: ShardId,
@@ -202,10 +202,10 @@ fn refused(
 ) -> Result<v1::MoveVaultsResponse, Failure> {
     match error {
         MoveError::Unfinished => Err(Failure::OutcomeUnknown),
-        MoveError::Directory(refusal) => Err(call.refused(ShardId::SYSTEM, refusal)),
+        MoveError::Directory(rejection) => Err(call.rejected(ShardId::SYSTEM, rejection)),
         MoveError::Read(error) => Err(Failure::Store(error.to_string())),
-        MoveError::Refused(refusal) => {
-            Ok(move_response(owner, owner_epoch, Duration::ZERO, describe_rejection(refusal)?))
+        MoveError::Rejected(rejection) => {
+            Ok(move_response(owner, owner_epoch, Duration::ZERO, describe_rejection(rejection)?))
         }
         error => Ok(move_response(owner, owner_epoch, Duration::ZERO, error.to_string())),
     }
@@ -215,12 +215,12 @@ fn move_response(
     shard: ShardId,
     owner_epoch: OwnerEpoch,
     duration: Duration,
-    obstacle: String,
+    blocker: String,
 ) -> v1::MoveVaultsResponse {
     let duration_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let shard_id = Some(wire_shard(shard));
     let (owner_epoch, steps) = (owner_epoch.0, Vec::new());
-    v1::MoveVaultsResponse { shard_id, owner_epoch, duration_ms, obstacle, steps }
+    v1::MoveVaultsResponse { shard_id, owner_epoch, duration_ms, blocker, steps }
 }
 
 /// A page of a shard's vaults. Only a node with a replica of `_system` knows all of them.
@@ -254,10 +254,10 @@ fn vaults_of(
 
 /// Formats a rejection as text. An unknown shard is returned as an error instead, so that clients can tell that a retry
 /// is useless.
-fn describe_rejection(refusal: SystemRejection) -> Result<String, Failure> {
-    match refusal {
+fn describe_rejection(rejection: SystemRejection) -> Result<String, Failure> {
+    match rejection {
         SystemRejection::UnknownShard { shard } => Err(PlanBlocker::UnknownShard { shard }.into()),
-        refusal => Ok(refusal.to_string()),
+        rejection => Ok(rejection.to_string()),
     }
 }
 
@@ -267,9 +267,9 @@ async fn change(
     command: &SystemCommand,
 ) -> Result<Result<SystemResult, String>, Failure> {
     match propose_system(&call.context.signing.access.shards, command).await {
-        Ok(SystemResult::Refused(refusal)) => Ok(Err(describe_rejection(refusal)?)),
+        Ok(SystemResult::Rejected(rejection)) => Ok(Err(describe_rejection(rejection)?)),
         Ok(result) => Ok(Ok(result)),
-        Err(refusal) => Err(call.refused(ShardId::SYSTEM, refusal)),
+        Err(rejection) => Err(call.rejected(ShardId::SYSTEM, rejection)),
     }
 }
 

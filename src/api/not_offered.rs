@@ -46,7 +46,7 @@ const SERVICES: [(&str, &str); 9] = [
 ];
 
 /// Returns the rejection for this path; `None` if the method is served or was never published.
-pub(super) fn refusal(path: &str) -> Option<Failure> {
+pub(super) fn rejection(path: &str) -> Option<Failure> {
     let (service, _) = path.strip_prefix(PACKAGE)?.split_once('/')?;
     let (method, why) = *SERVICES.iter().find(|(known, _)| *known == service)?;
     method::find(path).is_none().then_some(Failure::NotOffered { method, why })
@@ -59,22 +59,22 @@ mod tests {
     #[test]
     fn only_unserved_published_methods_are_rejected() {
         for rpc in &method::ALL {
-            assert!(refusal(rpc.path).is_none(), "{}", rpc.path);
+            assert!(rejection(rpc.path).is_none(), "{}", rpc.path);
         }
         for (path, service) in [
             ("/ledger.v1.UserService/CreateUser", "UserService"),
             ("/ledger.v1.OrganizationService/ListOrganizationMembers", "OrganizationService"),
             ("/ledger.v1.AdminService/CreateBackup", "AdminService"),
         ] {
-            let refused = refusal(path);
+            let rejected = rejection(path);
             assert!(
-                matches!(refused, Some(Failure::NotOffered { method, .. }) if method == service)
+                matches!(rejected, Some(Failure::NotOffered { method, .. }) if method == service)
             );
         }
         for unknown in
             ["/ledger.v1.Nothing/Get", "/ledger.v2.UserService/GetUser", "/", "UserService/"]
         {
-            assert!(refusal(unknown).is_none(), "{unknown}");
+            assert!(rejection(unknown).is_none(), "{unknown}");
         }
     }
 }

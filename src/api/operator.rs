@@ -56,7 +56,7 @@ impl Api {
             let nodes = snapshot.nodes.iter().filter(|node| is_listed(node));
             Ok(v1::ListNodesResponse {
                 nodes: nodes.map(|node| wire_node(&snapshot, &led, node)).collect(),
-                obstacles: snapshot.obstacles.iter().map(ToString::to_string).collect(),
+                blockers: snapshot.blockers.iter().map(ToString::to_string).collect(),
             })
         };
         call.serve(method::LIST_NODES, VaultRef::SYSTEM, message, local).await

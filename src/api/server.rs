@@ -268,14 +268,14 @@ where
     fn call(&mut self, request: http::Request<Body>) -> ResponseFuture {
         match self.slot.node.get() {
             Some(node) => Box::pin((self.of_node)(node).call(request)),
-            None => refuse(Failure::no_cluster()),
+            None => reject(Failure::no_cluster()),
         }
     }
 }
 
 type ResponseFuture = BoxFuture<http::Response<Body>, Infallible>;
 
-fn refuse(failure: Failure) -> ResponseFuture {
+fn reject(failure: Failure) -> ResponseFuture {
     Box::pin(std::future::ready(Ok(Status::from(failure).into_http())))
 }
 
@@ -294,7 +294,7 @@ impl Service<http::Request<Body>> for ServiceRouter {
         let duration = durations.get(request.uri().path()).unwrap_or(other_durations).clone();
         let (response, admitted) = match self.admit(&mut request) {
             Ok(admitted) => (self.dispatch(request), Some(admitted)),
-            Err(failure) => (refuse(failure), None),
+            Err(failure) => (reject(failure), None),
         };
         MeasuredRequest { response, admitted, message_bytes: 0, started, duration }
     }
@@ -331,9 +331,9 @@ impl ServiceRouter {
         let path = request.uri().path();
         let rpc = method::find(path);
         if rpc.is_none()
-            && let Some(refusal) = not_offered::refusal(path)
+            && let Some(rejection) = not_offered::rejection(path)
         {
-            return Err(refusal);
+            return Err(rejection);
         }
         let side = if path.starts_with(INTERNAL_PATHS) { Side::Node } else { Side::Client };
         let arrival = arrival(path, rpc, timeout);
@@ -384,7 +384,7 @@ impl ServiceRouter {
             return Err(Failure::not_ready("failed to authenticate the sending node"));
         }
         if is_members_only {
-            caller.refusals().permission.inc();
+            caller.rejections().permission.inc();
             return Err(Permit::rejection_of_non_member(caller));
         }
         let access = match self.api.access() {
@@ -395,7 +395,7 @@ impl ServiceRouter {
         // A node that has not joined a cluster has no grants, so the time is irrelevant.
         let now_s = self.api.slot.node.get().map_or(0, |context| context.now_s());
         let permit = Permit::of(&access, now_s, rpc, caller);
-        permit.map(Some).inspect_err(|_| caller.refusals().permission.inc())
+        permit.map(Some).inspect_err(|_| caller.rejections().permission.inc())
     }
 
     /// Returns true if the request is authenticated as coming from a node, on its own behalf or a client's. With
@@ -423,7 +423,7 @@ impl ServiceRouter {
         if bytes <= METADATA_BYTES_MAX || self.is_forwarded(headers) {
             return Ok(());
         }
-        caller.refusals().metadata.inc();
+        caller.rejections().metadata.inc();
         Err(Failure::limit("metadata", "metadata_bytes_max", bytes, METADATA_BYTES_MAX))
     }
 
@@ -443,7 +443,7 @@ impl ServiceRouter {
     ) -> Result<Option<StreamLimits>, Failure> {
         let is_reflection = path.starts_with(REFLECTION_PATHS);
         let is_ours =
-            rpc.is_some_and(|rpc| rpc.has_answer_stream) && !path.starts_with(INTERNAL_PATHS);
+            rpc.is_some_and(|rpc| rpc.has_response_stream) && !path.starts_with(INTERNAL_PATHS);
         if !is_reflection && !is_ours && path != HEALTH_WATCH {
             return Ok(None);
         }

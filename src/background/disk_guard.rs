@@ -59,9 +59,9 @@ impl DiskGuard {
         let (mut syncs, mut comparison) = (SyncTime::default(), SyncComparison::default());
         let (mut room, mut full) = (DiskRoom::Ample, BTreeSet::new());
         loop {
-            let (asked, before) = (self.store.clone(), room);
+            let (requested, before) = (self.store.clone(), room);
             // Use a blocking thread, so that a hung file system cannot stall other tasks.
-            let sampled = tokio::task::spawn_blocking(move || sample(&asked, before)).await;
+            let sampled = tokio::task::spawn_blocking(move || sample(&requested, before)).await;
             let (space, now_room) = sampled.expect("the disk sampling task does not panic");
             if std::mem::replace(&mut room, now_room) != now_room {
                 log_status(now_room, space);

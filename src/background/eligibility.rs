@@ -27,7 +27,7 @@ const STEP_DOWN_TIME: Duration = Duration::from_secs(5 * 60);
 
 /// Why a node is ineligible for leadership.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Obstacle {
+pub enum Blocker {
     /// The clock is skewed against a majority of nodes. A leader's clock decides when entities expire.
     Clock,
     /// The disk is several times slower than those of most nodes. Every write waits for the leader's disk.
@@ -40,19 +40,19 @@ pub enum Obstacle {
     SteppedDown,
 }
 
-impl Obstacle {
+impl Blocker {
     /// All ineligibility reasons, with their metric labels.
-    pub const NAMES: [(Obstacle, &'static str); 5] = [
-        (Obstacle::Clock, "clock"),
-        (Obstacle::SlowDisk, "slow_disk"),
-        (Obstacle::FullDisk, "full_disk"),
-        (Obstacle::Quarantine, "quarantine"),
-        (Obstacle::SteppedDown, "stepped_down"),
+    pub const NAMES: [(Blocker, &'static str); 5] = [
+        (Blocker::Clock, "clock"),
+        (Blocker::SlowDisk, "slow_disk"),
+        (Blocker::FullDisk, "full_disk"),
+        (Blocker::Quarantine, "quarantine"),
+        (Blocker::SteppedDown, "stepped_down"),
     ];
 
     /// True if the node should lead no shard at all.
     fn concerns_all_shards(self) -> bool {
-        !matches!(self, Obstacle::Quarantine | Obstacle::SteppedDown)
+        !matches!(self, Blocker::Quarantine | Blocker::SteppedDown)
     }
 }
 
@@ -89,16 +89,16 @@ impl Eligibility {
     }
 
     /// The current reasons for ineligibility.
-    pub fn obstacles(&self) -> BTreeSet<Obstacle> {
-        let found = |obstacle| match obstacle {
-            Obstacle::Clock => self.clocks.is_off(),
-            Obstacle::SlowDisk => self.gauge.is_slow(),
-            Obstacle::FullDisk => self.is_shorter_than_peers(),
-            Obstacle::Quarantine => self.signing.quarantine.count() > 0,
-            Obstacle::SteppedDown => self.has_stepped_down(),
+    pub fn blockers(&self) -> BTreeSet<Blocker> {
+        let found = |blocker| match blocker {
+            Blocker::Clock => self.clocks.is_off(),
+            Blocker::SlowDisk => self.gauge.is_slow(),
+            Blocker::FullDisk => self.is_shorter_than_peers(),
+            Blocker::Quarantine => self.signing.quarantine.count() > 0,
+            Blocker::SteppedDown => self.has_stepped_down(),
         };
-        let all = Obstacle::NAMES.into_iter().map(|(obstacle, _)| obstacle);
-        all.filter(|obstacle| found(*obstacle)).collect()
+        let all = Blocker::NAMES.into_iter().map(|(blocker, _)| blocker);
+        all.filter(|blocker| found(*blocker)).collect()
     }
 
     /// True if this node is low on disk space and most peers are not.
@@ -123,27 +123,27 @@ impl Eligibility {
             if !max.is_zero() {
                 self.clocks.evaluate(max);
             }
-            let obstacles = self.obstacles();
-            self.shards.set_ineligible(!obstacles.is_empty());
-            let may_lead = !obstacles.iter().any(|obstacle| obstacle.concerns_all_shards());
+            let blockers = self.blockers();
+            self.shards.set_ineligible(!blockers.is_empty());
+            let may_lead = !blockers.iter().any(|blocker| blocker.concerns_all_shards());
             if let Some(attempt) = transfers.due(may_lead, SystemClock.now().monotonic_ms) {
                 transfer_leadership(&self.shards, attempt);
             }
-            if obstacles != before {
-                self.log_status(&obstacles);
-                before = obstacles;
+            if blockers != before {
+                self.log_status(&blockers);
+                before = blockers;
             }
         }
     }
 
-    fn log_status(&self, obstacles: &BTreeSet<Obstacle>) {
-        if obstacles.is_empty() {
+    fn log_status(&self, blockers: &BTreeSet<Blocker>) {
+        if blockers.is_empty() {
             info!("node is eligible for leadership again");
             return;
         }
         let ahead_seconds = self.clocks.skews();
         warn!(
-            ?obstacles,
+            ?blockers,
             ?ahead_seconds,
             "node is ineligible for leadership; leaving it to other voters"
         );

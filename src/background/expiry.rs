@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use ledger_shard::query::StepLimits;
 use ledger_shard::{
-    CommandKind, CommandResult, NewBlock, PeerClocks, QueryError, Refusal, Role, ShardHandle,
+    CommandKind, CommandResult, NewBlock, PeerClocks, QueryError, Rejection, Role, ShardHandle,
     StateReader, VaultRow, VaultStatus, WriteCommand, WriteResult, query,
 };
 use ledger_types::{Dedup, Operation, Outcome, ShardId, TxId, VaultRef};
@@ -194,7 +194,7 @@ pub enum StopReason {
     /// The vault cannot be read locally.
     Query(QueryError),
     /// The shard did not accept a batch, or its outcome is unknown.
-    Refused(Refusal),
+    Rejected(Rejection),
     /// The shard applied the batch, but did not commit it to this vault.
     Rejected(CommandResult),
 }
@@ -402,7 +402,7 @@ impl Expiry {
                 Ok(removed)
             }
             Ok(result) => Err(StopReason::Rejected(result)),
-            Err(refusal) => Err(StopReason::Refused(refusal)),
+            Err(rejection) => Err(StopReason::Rejected(rejection)),
         }
     }
 }

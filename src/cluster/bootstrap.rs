@@ -24,7 +24,7 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 
 use crate::membership::proof::{Purpose, Statement};
-use crate::membership::{Founder, GenesisPromise, NodeMembership, PeerState, StateError};
+use crate::membership::{InitialMember, GenesisPromise, NodeMembership, PeerState, StateError};
 use decide::{BootstrapView, Step, WaitReason, next_step};
 use probe::{Peers, PollResult};
 
@@ -80,7 +80,7 @@ pub enum BootstrapError {
     #[error("the data directory belongs to cluster {own}, the peers to cluster {found}")]
     ForeignPeers { own: ClusterId, found: ClusterId },
     #[error("cluster {cluster} rejected this node ({reason}): {detail}")]
-    Refused { cluster: ClusterId, reason: &'static str, detail: String },
+    Rejected { cluster: ClusterId, reason: &'static str, detail: String },
     #[error("invalid settings for the cluster genesis: {0}")]
     Genesis(#[from] DecodeError),
 }
@@ -146,7 +146,7 @@ async fn poll_peers(
         if state.fault().is_some() || handshakes.may_serve(begun.elapsed()) {
             return Ok(());
         }
-        let why = handshakes.refusal.map(|refusal| refusal.detail).unwrap_or_default();
+        let why = handshakes.rejection.map(|rejection| rejection.detail).unwrap_or_default();
         reported.log_status(
             format!("waiting for peers to accept this node: {why}"),
             &polled.members(own),
@@ -188,8 +188,8 @@ async fn take_step(
             return superseded(state.abandon(promise));
         }
         Step::Drive => return drive(state, held_promise(view), reported).await,
-        Step::Propose(founders) => {
-            let promise = make_genesis(founders, settings.domain.as_deref())?;
+        Step::Propose(initial_members) => {
+            let promise = make_genesis(initial_members, settings.domain.as_deref())?;
             tracing::info!(cluster = %promise.cluster(), "proposing initial cluster configuration");
             return superseded(state.propose(&promise));
         }
@@ -214,7 +214,7 @@ fn superseded(outcome: Result<(), StateError>) -> Result<bool, BootstrapError> {
 }
 
 fn make_genesis(
-    founders: Vec<Founder>,
+    initial_members: Vec<InitialMember>,
     domain: Option<&str>,
 ) -> Result<GenesisPromise, BootstrapError> {
     let cluster = ClusterId(rand::random());
@@ -224,7 +224,7 @@ fn make_genesis(
     };
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
     let now = u64::try_from(now).unwrap_or(u64::MAX);
-    Ok(GenesisPromise::new(cluster, domain, now, founders)?)
+    Ok(GenesisPromise::new(cluster, domain, now, initial_members)?)
 }
 
 /// Runs the proposer's side: collects the promises of all initial members, adopts the genesis, and tells them to adopt
@@ -235,14 +235,14 @@ async fn drive(
     reported: &mut WaitLog,
 ) -> Result<bool, BootstrapError> {
     let own = state.local().store;
-    let others: Vec<Founder> =
-        promise.founders().iter().filter(|founder| founder.store != own).cloned().collect();
-    let mut asked = JoinSet::new();
-    for founder in others.clone() {
+    let others: Vec<InitialMember> =
+        promise.initial_members().iter().filter(|initial_member| initial_member.store != own).cloned().collect();
+    let mut requested = JoinSet::new();
+    for initial_member in others.clone() {
         let (state, promise) = (state.clone(), promise.clone());
-        asked.spawn(async move { request_promise(&state, &founder, &promise).await });
+        requested.spawn(async move { request_promise(&state, &initial_member, &promise).await });
     }
-    let responses = asked.join_all().await;
+    let responses = requested.join_all().await;
     let missing: Vec<String> = responses.into_iter().filter_map(Result::err).collect();
     if !missing.is_empty() {
         reported.log_status(
@@ -252,18 +252,18 @@ async fn drive(
         return Ok(false);
     }
     // Adopt locally first, to keep the invariant that no peer adopts while the proposer has only promised.
-    if let Err(refused) = state.adopt(promise)? {
+    if let Err(rejected) = state.adopt(promise)? {
         tracing::warn!(
-            detail = refused.detail,
+            detail = rejected.detail,
             "failed to adopt genesis: the promise was withdrawn"
         );
         return Ok(true);
     }
     tracing::info!(cluster = %promise.cluster(), "bootstrapped cluster; all initial members accepted its configuration");
     let mut reporting = JoinSet::new();
-    for founder in others {
+    for initial_member in others {
         let (state, promise) = (state.clone(), promise.clone());
-        reporting.spawn(async move { send_adopt(&state, &founder, &promise).await });
+        reporting.spawn(async move { send_adopt(&state, &initial_member, &promise).await });
     }
     reporting.join_all().await;
     Ok(true)
@@ -272,16 +272,16 @@ async fn drive(
 /// Connects to an initial member, and returns the encoded genesis with a join secret proof for this purpose.
 async fn connect_with_promise(
     state: &PeerState,
-    founder: &Founder,
+    initial_member: &InitialMember,
     promise: &GenesisPromise,
     purpose: Purpose,
 ) -> Result<(PeerClient<Channel>, Vec<u8>, Option<Proof>), String> {
-    let Some(mut client) = probe::client(&founder.address) else {
-        return Err(format!("invalid address `{}`", founder.address));
+    let Some(mut client) = probe::client(&initial_member.address) else {
+        return Err(format!("invalid address `{}`", initial_member.address));
     };
     let bytes = promise.encode();
     let challenge = probe::challenge(state, &mut client).await.ok_or("no response")?.1;
-    let statement = Statement::new(purpose, founder.store, &challenge).with(&bytes);
+    let statement = Statement::new(purpose, initial_member.store, &challenge).with(&bytes);
     let proof = state.local().credentials.prove_secret(&statement, &challenge);
     Ok((client, bytes, Some(proof)))
 }
@@ -289,47 +289,47 @@ async fn connect_with_promise(
 /// Requests the promise of one initial member. The error names the member and the reason.
 async fn request_promise(
     state: &PeerState,
-    founder: &Founder,
+    initial_member: &InitialMember,
     promise: &GenesisPromise,
 ) -> Result<(), String> {
-    let fail = |why: String| Err(format!("{}: {why}", founder.name));
-    let asking = async {
-        let reported = connect_with_promise(state, founder, promise, Purpose::Promise).await;
+    let fail = |why: String| Err(format!("{}: {why}", initial_member.name));
+    let requesting = async {
+        let reported = connect_with_promise(state, initial_member, promise, Purpose::Promise).await;
         let (mut client, promise, proof) = reported?;
         let response = client.promise(PromiseRequest { promise, proof }).await;
         response.map_err(|status| status.message().to_owned())
     };
-    let response = match timeout(PROMISE_TIMEOUT, asking).await {
-        Ok(Ok(response)) => response.into_inner().answer,
+    let response = match timeout(PROMISE_TIMEOUT, requesting).await {
+        Ok(Ok(response)) => response.into_inner().reply,
         Ok(Err(why)) => return fail(why),
         Err(_) => return fail("request timed out".to_owned()),
     };
     match response {
-        Some(promise_response::Answer::Promised(promised))
-            if StoreId::from_slice(&promised.store_id) == Some(founder.store) =>
+        Some(promise_response::Reply::Promised(promised))
+            if StoreId::from_slice(&promised.store_id) == Some(initial_member.store) =>
         {
             Ok(())
         }
-        Some(promise_response::Answer::Promised(_)) => {
+        Some(promise_response::Reply::Promised(_)) => {
             fail("the response came from a different store".to_owned())
         }
-        Some(promise_response::Answer::Refusal(refusal)) => fail(refusal.detail),
+        Some(promise_response::Reply::Rejection(rejection)) => fail(rejection.detail),
         None => fail("empty response".to_owned()),
     }
 }
 
 /// Sends the adopt request to one initial member. Best effort: its own probes also reveal that the cluster exists.
-async fn send_adopt(state: &PeerState, founder: &Founder, promise: &GenesisPromise) {
+async fn send_adopt(state: &PeerState, initial_member: &InitialMember, promise: &GenesisPromise) {
     let reporting = async {
-        let reported = connect_with_promise(state, founder, promise, Purpose::Adopt).await;
+        let reported = connect_with_promise(state, initial_member, promise, Purpose::Adopt).await;
         let (mut client, promise, proof) = reported?;
         let response = client.adopt(AdoptRequest { promise, proof }).await;
         response.map_err(|status| status.message().to_owned())
     };
     match timeout(PROMISE_TIMEOUT, reporting).await {
         Ok(Ok(_)) => {}
-        Ok(Err(why)) => tracing::info!(founder = founder.name, why, "failed to send adopt request"),
-        Err(_) => tracing::info!(founder = founder.name, "adopt request timed out"),
+        Ok(Err(why)) => tracing::info!(initial_member = initial_member.name, why, "failed to send adopt request"),
+        Err(_) => tracing::info!(initial_member = initial_member.name, "adopt request timed out"),
     }
 }
 
@@ -340,12 +340,12 @@ async fn join(
     cluster: ClusterId,
     reported: &mut WaitLog,
 ) -> Result<bool, BootstrapError> {
-    match registering::ask_members(state, polled.members(cluster), cluster, reported).await {
+    match registering::query_members(state, polled.members(cluster), cluster, reported).await {
         Ok(Some(joined)) => persist_joined_membership(state, cluster, joined),
         Ok(None) => Ok(false),
-        Err(refusal) => {
-            let (reason, detail) = (refusal.reason().as_str_name(), refusal.detail);
-            Err(BootstrapError::Refused { cluster, reason, detail })
+        Err(rejection) => {
+            let (reason, detail) = (rejection.reason().as_str_name(), rejection.detail);
+            Err(BootstrapError::Rejected { cluster, reason, detail })
         }
     }
 }
@@ -380,7 +380,7 @@ struct WaitLog {
 impl WaitLog {
     fn report(&mut self, waiting: &WaitReason, unanswered: &[String]) {
         let text = match waiting {
-            WaitReason::Founders { present } => {
+            WaitReason::InitialMembers { present } => {
                 format!("waiting for more initial members; found {present}, including this node")
             }
             WaitReason::OtherNodes { unanswered } => {

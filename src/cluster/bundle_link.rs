@@ -49,7 +49,7 @@ pub enum BundleLinkError {
     Malformed(#[from] DecodeError),
     /// The link does not verify under the previous bundle.
     #[error(transparent)]
-    Refused(#[from] VerifyError),
+    Rejected(#[from] VerifyError),
     #[error("the link proves a trust bundle {sequence} that differs from the one in the metadata")]
     OtherBundle { sequence: u64 },
     #[error("proof request failed: {}", .0.message())]
@@ -218,8 +218,8 @@ pub(super) async fn follow_at(
 fn first_bundle(genesis: &GenesisPromise, bytes: &[u8]) -> Result<TrustBundle, BundleLinkError> {
     let bundle = TrustBundle::decode(bytes)?;
     let is_initial_member =
-        |key: &[u8; 32]| genesis.founders().iter().any(|one| one.public_key == *key);
-    let count = genesis.founders().len();
+        |key: &[u8; 32]| genesis.initial_members().iter().any(|one| one.public_key == *key);
+    let count = genesis.initial_members().len();
     let is_first = bundle.sequence == 1
         && bundle.voters.len() == count
         && bundle.voters.iter().all(|voter| is_initial_member(&voter.public_key))

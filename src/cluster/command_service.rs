@@ -12,7 +12,7 @@ use ledger_proto::internal::{
 };
 use ledger_router::{Directory, VaultLookup};
 use ledger_shard::system::FinishChange;
-use ledger_shard::system::hand_over::{
+use ledger_shard::system::vault_move::{
     MovingVault, VaultMoveDecision, VaultMoveEntity, vault_move_key,
 };
 use ledger_shard::{
@@ -225,7 +225,7 @@ mod tests {
         let replica = |node: u64, in_old_set, in_new_set| ShardReplica {
             in_old_set,
             in_new_set,
-            ..ShardReplica::founding(NodeId(node), ReplicaId(1000 + node))
+            ..ShardReplica::bootstrapping(NodeId(node), ReplicaId(1000 + node))
         };
         let shard = |id, epoch, replicas| {
             let entity = ShardEntity { id: ShardId(id), epoch, replicas };

@@ -10,7 +10,7 @@ use ledger_proto::internal::commands_client::CommandsClient;
 use ledger_proto::internal::{ProposeOutcome, ProposeRequest};
 use ledger_router::placement::voters_of;
 use ledger_shard::{
-    AdoptVault, Command, CommandKind, CommandResult, FIRST_OWNER_EPOCH, Refusal, ShardHandle,
+    AdoptVault, Command, CommandKind, CommandResult, FIRST_OWNER_EPOCH, Rejection, ShardHandle,
     SystemCommand, SystemResult,
 };
 use ledger_types::limits::REQUEST_BYTES_MAX;
@@ -37,7 +37,7 @@ pub fn system_entry(command: &SystemCommand) -> Vec<u8> {
 pub async fn propose_system(
     shards: &ShardHandle,
     command: &SystemCommand,
-) -> Result<SystemResult, Refusal> {
+) -> Result<SystemResult, Rejection> {
     match propose_own(shards, ShardId::SYSTEM, system_entry(command)).await? {
         CommandResult::System(result) => Ok(result),
         other => panic!("unexpected result of a metadata command: {other:?}"),
@@ -105,7 +105,7 @@ pub(super) async fn propose_locally(
 ) -> ProposeOutcome {
     if let Ok(command) = Command::decode(&command) {
         if seals_corrupt_vault(access, shard, &command) {
-            return ProposeOutcome::Refused;
+            return ProposeOutcome::Rejected;
         }
         if would_stop(access, shard, &command) {
             return ProposeOutcome::Retry;
@@ -122,7 +122,7 @@ fn seals_corrupt_vault(access: &ClusterAccess, shard: ShardId, command: &Command
     }
     let leader = access.shards.leader(shard).and_then(|(_, _, leader)| leader);
     let is_led_elsewhere = leader.is_some_and(|leader| leader != access.identity.node);
-    !is_led_elsewhere && block_in_place(|| access.reader.is_damaged(shard, command.vault))
+    !is_led_elsewhere && block_in_place(|| access.reader.is_corrupt(shard, command.vault))
 }
 
 /// True if the command would stop every replica of the shard, or its only remaining one.
@@ -146,16 +146,16 @@ fn is_adoptable(access: &ClusterAccess, shard: ShardId, command: &Command<'_>) -
     })
 }
 
-fn outcome(result: Result<CommandResult, Refusal>) -> ProposeOutcome {
+fn outcome(result: Result<CommandResult, Rejection>) -> ProposeOutcome {
     match result {
         Ok(CommandResult::WrongShard { .. } | CommandResult::UnknownVault) => {
             ProposeOutcome::WrongShard
         }
-        Ok(CommandResult::System(SystemResult::Refused(_))) => ProposeOutcome::Refused,
+        Ok(CommandResult::System(SystemResult::Rejected(_))) => ProposeOutcome::Rejected,
         Ok(_) => ProposeOutcome::Applied,
-        Err(Refusal::NotLeader(_) | Refusal::NoReplica) => ProposeOutcome::NotLeader,
-        Err(Refusal::Malformed | Refusal::FeatureLevelTooLow) => ProposeOutcome::Refused,
-        Err(Refusal::Busy | Refusal::DiskFull | Refusal::Expired | Refusal::OutcomeUnknown) => {
+        Err(Rejection::NotLeader(_) | Rejection::NoReplica) => ProposeOutcome::NotLeader,
+        Err(Rejection::Malformed | Rejection::FeatureLevelTooLow) => ProposeOutcome::Rejected,
+        Err(Rejection::Busy | Rejection::DiskFull | Rejection::Expired | Rejection::OutcomeUnknown) => {
             ProposeOutcome::Retry
         }
     }

@@ -91,21 +91,21 @@ mod tests {
 
     #[tokio::test]
     async fn quorum_check_returns_early_and_rejects_tie() {
-        let asked = |responses: &[Option<bool>]| {
-            let mut asked = JoinSet::new();
+        let requested = |responses: &[Option<bool>]| {
+            let mut requested = JoinSet::new();
             for response in responses.iter().copied() {
-                asked.spawn(async move {
+                requested.spawn(async move {
                     match response {
                         Some(response) => response,
                         None => std::future::pending().await,
                     }
                 });
             }
-            majority_agrees(asked, responses.len())
+            majority_agrees(requested, responses.len())
         };
-        assert!(asked(&[Some(true), None, Some(true)]).await, "one node never responds");
-        assert!(!asked(&[Some(true), Some(false), Some(false)]).await);
-        assert!(!asked(&[Some(true), Some(false)]).await);
-        assert!(!asked(&[]).await);
+        assert!(requested(&[Some(true), None, Some(true)]).await, "one node never responds");
+        assert!(!requested(&[Some(true), Some(false), Some(false)]).await);
+        assert!(!requested(&[Some(true), Some(false)]).await);
+        assert!(!requested(&[]).await);
     }
 }

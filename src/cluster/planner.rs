@@ -117,7 +117,7 @@ impl ClusterPlanner {
             let led: BTreeSet<ShardId> = report.led.iter().map(|load| load.shard).collect();
             term.reports.receive_followed(now, node, followed);
             term.reports.receive(now, report);
-            let may_leave = if request.asks_to_leave {
+            let may_leave = if request.wants_to_exit {
                 term.departures.may_leave(node, now, &nodes, &shards, &term.reports)
             } else {
                 if !request.is_stopping {
@@ -184,9 +184,9 @@ impl ClusterPlanner {
         let plan = planning.await.expect("the planner does not panic");
         let changes = plan.changes.clone();
         let before = self.with_term(|_, term| std::mem::replace(&mut term.plan, plan.clone()));
-        for obstacle in &plan.obstacles {
-            if before.as_ref().is_some_and(|before| !before.obstacles.contains(obstacle)) {
-                warn!(%obstacle, "replica placement is blocked");
+        for blocker in &plan.blockers {
+            if before.as_ref().is_some_and(|before| !before.blockers.contains(blocker)) {
+                warn!(%blocker, "replica placement is blocked");
             }
         }
         // If a shard is missing from this set, `_system` rejects the change.
@@ -221,13 +221,13 @@ impl ClusterPlanner {
     /// Returns true if the command took effect. Never retries, because the next plan starts from the current metadata.
     async fn command(&self, command: &SystemCommand) -> bool {
         match propose_system(&self.access.shards, command).await {
-            Ok(SystemResult::Refused(refusal)) => {
-                info!(%refusal, "planned change was rejected; the metadata changed since planning");
+            Ok(SystemResult::Rejected(rejection)) => {
+                info!(%rejection, "planned change was rejected; the metadata changed since planning");
                 false
             }
             Ok(_) => true,
-            Err(refusal) => {
-                info!(?refusal, "failed to propose planned change");
+            Err(rejection) => {
+                info!(?rejection, "failed to propose planned change");
                 false
             }
         }

@@ -15,7 +15,7 @@ use ledger_proof::system_entity::{NodeEntity, NodeState, ShardEntity, ShardRepli
 use ledger_shard::boot::{BootError, create_shard};
 use ledger_shard::system::entity::DATA_SHARDS_KEY;
 use ledger_shard::{
-    BootstrapCluster, CreateShards, Founder, Replica, ReplicaBoot, Store, SystemCommand,
+    BootstrapCluster, CreateShards, InitialMember, Replica, ReplicaBoot, Store, SystemCommand,
     SystemResult,
 };
 use ledger_types::{NodeId, ShardId};
@@ -133,22 +133,22 @@ impl Reconciler {
     /// The first command of `_system`, built from the genesis.
     fn bootstrap_command(&self) -> BootstrapCluster {
         let genesis = &self.genesis;
-        let founders = genesis.founders().iter();
+        let initial_members = genesis.initial_members().iter();
         BootstrapCluster {
             cluster: genesis.cluster(),
             domain: genesis.domain().to_owned(),
-            founded_at_ns: genesis.founded_at_ns(),
+            bootstrapped_at_ns: genesis.bootstrapped_at_ns(),
             feature_level: feature_level::known().into(),
             replication_factor: self.replication_factor(),
             data_shards: self.config.shards,
             threshold: self.config.note_threshold,
-            founders: founders
-                .map(|founder| Founder {
-                    name: founder.name.clone(),
-                    store_id: founder.store,
-                    address: founder.address.clone(),
-                    public_key: founder.public_key,
-                    zone: founder.zone.clone(),
+            initial_members: initial_members
+                .map(|initial_member| InitialMember {
+                    name: initial_member.name.clone(),
+                    store_id: initial_member.store,
+                    address: initial_member.address.clone(),
+                    public_key: initial_member.public_key,
+                    zone: initial_member.zone.clone(),
                 })
                 .collect(),
         }
@@ -263,11 +263,11 @@ impl Reconciler {
         }
         let command = CreateShards { count, replication_factor: self.replication_factor() };
         match propose_system(&self.access.shards, &SystemCommand::CreateShards(command)).await {
-            Ok(SystemResult::Refused(refusal)) => {
-                warn!(%refusal, "failed to create the first shards")
+            Ok(SystemResult::Rejected(rejection)) => {
+                warn!(%rejection, "failed to create the first shards")
             }
             Ok(_) => {}
-            Err(refusal) => info!(?refusal, "failed to create the first shards; retrying"),
+            Err(rejection) => info!(?rejection, "failed to create the first shards; retrying"),
         }
     }
 }
@@ -297,12 +297,12 @@ fn leads_first(shard: &ShardEntity, ours: &ShardReplica) -> bool {
 
 async fn system(access: &ClusterAccess, command: &SystemCommand) {
     match propose_system(&access.shards, command).await {
-        Ok(SystemResult::Refused(refusal)) => {
-            warn!(%refusal, "metadata command was rejected by _system");
+        Ok(SystemResult::Rejected(rejection)) => {
+            warn!(%rejection, "metadata command was rejected by _system");
         }
         Ok(_) => {}
         // Leadership changed or the disk is slow; the next check finds the remaining work.
-        Err(refusal) => info!(?refusal, "failed to propose metadata command; will retry"),
+        Err(rejection) => info!(?rejection, "failed to propose metadata command; will retry"),
     }
 }
 
@@ -315,7 +315,7 @@ mod tests {
     fn replica(number: u64, is_added: bool) -> ShardReplica {
         ShardReplica {
             is_added,
-            ..ShardReplica::founding(NodeId(number), ReplicaId(1000 + number))
+            ..ShardReplica::bootstrapping(NodeId(number), ReplicaId(1000 + number))
         }
     }
 
@@ -336,11 +336,11 @@ mod tests {
             let entity = ShardEntity { id: ShardId(3), epoch, replicas };
             first_record(&entity, &entity.replicas[0])
         };
-        let founding = || vec![replica(1, false), replica(2, false)];
-        let made = shard(1, founding());
+        let bootstrapping = || vec![replica(1, false), replica(2, false)];
+        let made = shard(1, bootstrapping());
         assert_eq!(made.conf_state.voters, [1001, 1002]);
         assert_eq!((made.applied, made.truncated), (5, ReplicaBoot::FIRST));
-        for later in [shard(3, founding()), shard(1, vec![replica(1, true), replica(2, false)])] {
+        for later in [shard(3, bootstrapping()), shard(1, vec![replica(1, true), replica(2, false)])] {
             assert!(later.conf_state.voters.is_empty(), "it knows of no configuration");
             assert_eq!((later.applied, later.truncated, later.replicas.len()), (0, (0, 0), 2));
             assert_eq!((later.shard, later.replica_id), (ShardId(3), ReplicaId(1001)));

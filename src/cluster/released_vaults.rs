@@ -119,7 +119,7 @@ mod tests {
         let released = VaultRow { is_released: true, ..row.clone() };
         let is_elsewhere = |row: &VaultRow, owner, epoch, node| {
             let entity = vault_entity(VAULT, owner, epoch);
-            let replica = ShardReplica::founding(NodeId(node), ReplicaId(1000));
+            let replica = ShardReplica::bootstrapping(NodeId(node), ReplicaId(1000));
             let shard = ShardEntity { id: ShardId(owner), epoch: 1, replicas: vec![replica] };
             is_elsewhere(NodeId(7), row, &entity, &shard)
         };

@@ -91,7 +91,7 @@ async fn take_step(access: ClusterAccess, relocation: RelocationEntity) {
     let transit = relocation.transit;
     let step = relocation.next_step(&StoredEntities(&access.reader));
     match step {
-        Ok(RelocationStep::HandOver(begin)) => {
+        Ok(RelocationStep::VaultMove(begin)) => {
             let pause_max = Duration::from_millis(relocation.pause_max_ms.into());
             run_vault_move(&access, begin, pause_max).await;
         }
@@ -99,14 +99,14 @@ async fn take_step(access: ClusterAccess, relocation: RelocationEntity) {
         Ok(RelocationStep::End) => {
             let end = SystemCommand::EndRelocation(EndRelocation { transit });
             match propose_system(&access.shards, &end).await {
-                Ok(SystemResult::Refused(refusal)) => {
-                    info!(transit = transit.0, %refusal, "cannot finish relocation yet; will retry");
+                Ok(SystemResult::Rejected(rejection)) => {
+                    info!(transit = transit.0, %rejection, "cannot finish relocation yet; will retry");
                 }
                 // `_system` is still checking the vaults, in batches.
                 Ok(SystemResult::ShardClosing { .. }) => {}
                 Ok(_) => info!(transit = transit.0, "finished vault relocation"),
-                Err(refusal) => {
-                    info!(?refusal, "failed to propose the end of a relocation; will retry")
+                Err(rejection) => {
+                    info!(?rejection, "failed to propose the end of a relocation; will retry")
                 }
             }
         }
@@ -222,16 +222,16 @@ pub async fn progress(
         RelocationStep::End => RelocationStage::End,
         _ if neighbor == relocation.source => RelocationStage::Departure,
         RelocationStep::Placement => RelocationStage::Transfer,
-        RelocationStep::HandOver(_) => RelocationStage::Arrival,
+        RelocationStep::VaultMove(_) => RelocationStage::Arrival,
     };
-    let RelocationStep::HandOver(begin) = step else { return Ok((stage, None)) };
+    let RelocationStep::VaultMove(begin) = step else { return Ok((stage, None)) };
     let pause_max = Duration::from_millis(relocation.pause_max_ms.into());
-    let obstacle = match rehearse(access, &begin, pause_max).await {
+    let blocker = match rehearse(access, &begin, pause_max).await {
         // The move can start, or is already in progress.
-        Ok(_) | Err(MoveError::Refused(_)) => None,
-        Err(obstacle) => Some(obstacle),
+        Ok(_) | Err(MoveError::Rejected(_)) => None,
+        Err(blocker) => Some(blocker),
     };
-    Ok((stage, obstacle))
+    Ok((stage, blocker))
 }
 
 #[cfg(test)]

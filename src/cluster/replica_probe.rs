@@ -13,7 +13,7 @@ use ledger_proto::internal::commands_client::CommandsClient;
 use ledger_proto::internal::{
     DescribeReplicasRequest, DescribeVaultsRequest, DescribedReplica, DescribedVault, VaultNumber,
 };
-use ledger_shard::system::hand_over::HAND_OVER_VAULTS_MAX;
+use ledger_shard::system::vault_move::VAULTS_PER_MOVE_MAX;
 use ledger_shard::{FIRST_OWNER_EPOCH, QueryError, is_transient_error};
 use ledger_types::{NodeId, OwnerEpoch, ReplicaId, ShardId, VaultRef};
 use tokio::task::JoinSet;
@@ -27,7 +27,7 @@ use super::vault_move::catch_up;
 use crate::error::Failure;
 
 pub(super) const SHARDS_DESCRIBED_MAX: usize = 64;
-const VAULTS_DESCRIBED_MAX: usize = HAND_OVER_VAULTS_MAX;
+const VAULTS_DESCRIBED_MAX: usize = VAULTS_PER_MOVE_MAX;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// True if a quorum of the shard's new voters reports exactly the new, non-joint configuration.
@@ -224,8 +224,8 @@ pub(super) async fn serve_vault_probe(
             problem, "failed to catch up; describing vaults from possibly stale local state"
         );
     }
-    let describe = |asked: &VaultNumber| {
-        let vault = VaultRef::new(asked.namespace, asked.vault);
+    let describe = |requested: &VaultNumber| {
+        let vault = VaultRef::new(requested.namespace, requested.vault);
         let found = match access.reader.tip(vault) {
             Ok(row) => DescribedVault {
                 owner_epoch: row.owner_epoch.0,

@@ -190,9 +190,9 @@ async fn initial_member_disagrees(
     value: &[u8],
 ) -> bool {
     let mut responses = JoinSet::new();
-    for founder in genesis.founders() {
-        if founder.store != access.identity.store {
-            let (access, address, key) = (access.clone(), founder.address.clone(), key.to_owned());
+    for initial_member in genesis.initial_members() {
+        if initial_member.store != access.identity.store {
+            let (access, address, key) = (access.clone(), initial_member.address.clone(), key.to_owned());
             responses.spawn(async move { read(&access, &address, key).await });
         }
     }

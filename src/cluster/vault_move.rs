@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ledger_proof::system_entity::SystemEntity;
-use ledger_shard::system::hand_over::{VAULT_MOVE_PREFIX, VaultMoveEntity, vault_move_key};
+use ledger_shard::system::vault_move::{VAULT_MOVE_PREFIX, VaultMoveEntity, vault_move_key};
 use ledger_shard::{Entity, EntityQuery, PageLimits, QueryError, StateReader};
 use ledger_types::limits::PAGE_BYTES_MAX;
 use ledger_types::{ShardId, VaultRef};
@@ -75,7 +75,7 @@ pub(super) fn recorded<T: SystemEntity>(
     prefix: &str,
 ) -> Result<Vec<T>, QueryError> {
     let records = entities(reader, prefix)?.into_iter().map(|item| T::decode(&item.value));
-    records.collect::<Result<_, _>>().map_err(damaged)
+    records.collect::<Result<_, _>>().map_err(corrupt)
 }
 
 fn vault_moves(reader: &StateReader) -> Result<Vec<VaultMoveEntity>, QueryError> {
@@ -93,7 +93,7 @@ pub(super) fn recorded_of(
     source: ShardId,
 ) -> Result<Option<VaultMoveEntity>, QueryError> {
     let entity = reader.entity(VaultRef::SYSTEM, &vault_move_key(source))?;
-    entity.map(|item| VaultMoveEntity::decode(&item.value)).transpose().map_err(damaged)
+    entity.map(|item| VaultMoveEntity::decode(&item.value)).transpose().map_err(corrupt)
 }
 
 /// The number of vaults in a stalled move out of this shard, according to the local replica of `_system`; `None` if
@@ -107,6 +107,6 @@ pub fn stalled_vaults(reader: &StateReader, source: ShardId, now_ns: u64) -> Opt
 }
 
 /// Maps a record's decode error to a corruption error.
-fn damaged(_: ledger_proof::DecodeError) -> QueryError {
+fn corrupt(_: ledger_proof::DecodeError) -> QueryError {
     ledger_proof::ReadFault::Corrupt { what: "vault move record is malformed" }.into()
 }

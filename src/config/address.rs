@@ -131,10 +131,10 @@ mod tests {
             ("a b:1", "invalid host"),
             ("node:1/path", "invalid port"),
         ] {
-            let said = host_port(bad).unwrap_err();
+            let output = host_port(bad).unwrap_err();
             assert!(
-                said.starts_with("expected host:port") && said.contains(words),
-                "{bad}: {said}"
+                output.starts_with("expected host:port") && output.contains(words),
+                "{bad}: {output}"
             );
         }
         assert_eq!(host_ports(" a:1 ,\nb:2,"), Ok(vec!["a:1".to_owned(), "b:2".to_owned()]));

@@ -50,11 +50,11 @@ fn warnings(env: &[(&str, &str)]) -> Vec<String> {
 fn unknown_flag_fails_and_unknown_variable_warns() {
     let error = gather(&[("data-dri", "x")], &[]).expect_err("unknown");
     assert!(error.to_string().contains("`data-dir`"), "{error}");
-    let said = warnings(&[("LEDGER_SHARD", "4")]);
-    assert_eq!(said, ["ignoring unknown setting LEDGER_SHARD; did you mean LEDGER_SHARDS?"]);
-    let said = warnings(&[("LEDGER_FOO", "4"), ("LEDGER_HTTP_PORT", "9090")]);
-    assert_eq!(said[0], "ignoring unknown setting LEDGER_FOO");
-    assert_eq!(said.len(), 2, "a port variable that is not a service link may be a mistake");
+    let output = warnings(&[("LEDGER_SHARD", "4")]);
+    assert_eq!(output, ["ignoring unknown setting LEDGER_SHARD; did you mean LEDGER_SHARDS?"]);
+    let output = warnings(&[("LEDGER_FOO", "4"), ("LEDGER_HTTP_PORT", "9090")]);
+    assert_eq!(output[0], "ignoring unknown setting LEDGER_FOO");
+    assert_eq!(output.len(), 2, "a port variable that is not a service link may be a mistake");
 }
 
 #[test]
@@ -93,8 +93,8 @@ fn legacy_variables_with_incompatible_values_are_ignored() {
         assert_eq!(warnings(&[(name.as_str(), "ledger.default.svc")]), [expected]);
     }
     let gone = "INFERADB__LEDGER__BOOTSTRAP_TIMEOUT_SECS";
-    let said = warnings(&[(gone, "120"), ("INFERADB__CONTROL__PORT", "1")]);
-    assert_eq!(said, [format!("ignoring unknown setting {gone}")]);
+    let output = warnings(&[(gone, "120"), ("INFERADB__CONTROL__PORT", "1")]);
+    assert_eq!(output, [format!("ignoring unknown setting {gone}")]);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::path::Path;
 use ledger_shard::DiskRoom;
 
 use super::{NodeContext, NodeSlot};
-use crate::background::eligibility::Obstacle;
+use crate::background::eligibility::Blocker;
 use crate::cluster::feature_level::of_cluster;
 use crate::metrics::{MetricSet, read_driver, read_peers, read_replicas};
 
@@ -83,7 +83,7 @@ impl NodeValues<'_> {
         self.counter(
             "ledger_requests_rate_limited_total",
             "Requests rejected because their namespace exceeded a limit on this node.",
-            |node| node.admission.refused(),
+            |node| node.admission.rejected(),
         );
         self.gauge(
             "ledger_vaults_watched",
@@ -121,13 +121,13 @@ impl NodeValues<'_> {
             "node",
             skews.into_iter().map(|(node, seconds)| (node.0, seconds)),
         );
-        let obstacles = self.node.map(|node| node.eligibility.obstacles()).unwrap_or_default();
-        let is_there = |obstacle| f64::from(obstacles.contains(&obstacle));
+        let blockers = self.node.map(|node| node.eligibility.blockers()).unwrap_or_default();
+        let is_there = |blocker| f64::from(blockers.contains(&blocker));
         self.set.read_gauges(
             "ledger_leadership_ineligible",
             "1 if the node is ineligible for leadership for this reason, else 0.",
             "reason",
-            Obstacle::NAMES.map(|(obstacle, name)| (name, is_there(obstacle))),
+            Blocker::NAMES.map(|(blocker, name)| (name, is_there(blocker))),
         );
     }
 

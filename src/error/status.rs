@@ -60,7 +60,7 @@ impl Failure {
             Failure::SlowWatcher { .. } => (Code::ResourceExhausted, "SLOW_WATCHER"),
             Failure::TooManyStreams { .. } => (Code::ResourceExhausted, "TOO_MANY_STREAMS"),
             Failure::IdleStream | Failure::UnreadStream => (Code::ResourceExhausted, "IDLE_STREAM"),
-            Failure::Damaged => (Code::Unavailable, "MESSAGE_DAMAGED"),
+            Failure::Corrupt => (Code::Unavailable, "MESSAGE_DAMAGED"),
             Failure::ResponseTooLarge { .. } | Failure::ClientLimitExceeded { .. } => {
                 (Code::ResourceExhausted, "ANSWER_TOO_LARGE")
             }
@@ -132,8 +132,8 @@ impl From<Failure> for Status {
 }
 
 /// Converts a failure into an in-band message, for a stream that continues.
-impl From<Failure> for v1::Refusal {
-    fn from(failure: Failure) -> v1::Refusal {
+impl From<Failure> for v1::Rejection {
+    fn from(failure: Failure) -> v1::Rejection {
         let status = Status::from(failure);
         let details = status.get_error_details();
         let info = details.error_info();
@@ -141,7 +141,7 @@ impl From<Failure> for v1::Refusal {
         let fields = details.bad_request().map(|bad| {
             bad.field_violations.iter().map(|violation| violation.field.clone()).collect()
         });
-        v1::Refusal {
+        v1::Rejection {
             code: i32::from(status.code()).unsigned_abs(),
             reason: info.map(|info| info.reason.clone()).unwrap_or_default(),
             message: status.message().to_owned(),
@@ -197,11 +197,11 @@ impl Failure {
             Failure::FeatureLevelUnknown { level, nodes } => {
                 vec![("level", level.to_string()), ("nodes", nodes.clone())]
             }
-            Failure::ChangeRejected(refusal) => {
-                let shard = refusal.shard().map(|shard| ("group", shard.to_string()));
-                let node = refusal.node().map(|node| ("node", node.to_string()));
-                let obstacle = ("obstacle", refusal.name().to_owned());
-                [Some(obstacle), shard, node].into_iter().flatten().collect()
+            Failure::ChangeRejected(rejection) => {
+                let shard = rejection.shard().map(|shard| ("group", shard.to_string()));
+                let node = rejection.node().map(|node| ("node", node.to_string()));
+                let blocker = ("obstacle", rejection.name().to_owned());
+                [Some(blocker), shard, node].into_iter().flatten().collect()
             }
             Failure::SlowWatcher { resume_height } => {
                 vec![("resume_height", resume_height.to_string())]
@@ -322,7 +322,7 @@ mod tests {
             (Failure::too_many_streams("l", 1), ResourceExhausted, "TOO_MANY_STREAMS"),
             (Failure::IdleStream, ResourceExhausted, "IDLE_STREAM"),
             (Failure::UnreadStream, ResourceExhausted, "IDLE_STREAM"),
-            (Failure::Damaged, Unavailable, "MESSAGE_DAMAGED"),
+            (Failure::Corrupt, Unavailable, "MESSAGE_DAMAGED"),
             (Failure::ClientLimitExceeded { max: 1 }, ResourceExhausted, "ANSWER_TOO_LARGE"),
             (Failure::WrongClientSecret, PermissionDenied, "WRONG_CLIENT_SECRET"),
             (Failure::Deadline, DeadlineExceeded, "DEADLINE_EXCEEDED"),
@@ -350,13 +350,13 @@ mod tests {
     #[test]
     fn stream_rejection_matches_status() {
         let leader = Target { node: NodeId(3), address: "host:1".into() };
-        let refusal =
-            v1::Refusal::from(Failure::NotLeader { shard: ShardId(7), leader: Some(leader) });
-        assert_eq!((refusal.code, refusal.reason.as_str()), (14, "NOT_LEADER"));
-        assert_eq!(refusal.metadata["leader_address"], "host:1");
-        assert_eq!(refusal.retry_after_ms, Some(50));
+        let rejection =
+            v1::Rejection::from(Failure::NotLeader { shard: ShardId(7), leader: Some(leader) });
+        assert_eq!((rejection.code, rejection.reason.as_str()), (14, "NOT_LEADER"));
+        assert_eq!(rejection.metadata["leader_address"], "host:1");
+        assert_eq!(rejection.retry_after_ms, Some(50));
         let original = Status::from(Failure::field("operations[3].key", "is empty"));
-        let passed = v1::Refusal::from(Failure::Forwarded(original));
+        let passed = v1::Rejection::from(Failure::Forwarded(original));
         assert_eq!((passed.code, passed.reason.as_str()), (3, "INVALID_ARGUMENT"));
         assert_eq!(passed.fields, ["operations[3].key"]);
     }

@@ -33,11 +33,11 @@ pub(super) async fn file(State(served): State<HttpState>, uri: Uri) -> Response 
     let path = uri.path().strip_prefix(LOG_PREFIX).unwrap_or_default();
     let path = match LogPath::parse(path) {
         Ok(path) => path,
-        Err(error) => return refused(StatusCode::BAD_REQUEST, &error),
+        Err(error) => return rejected(StatusCode::BAD_REQUEST, &error),
     };
     let Ok(_permit) = served.log_requests.try_acquire() else {
         let reason = "too many concurrent requests for log files; retry later";
-        return refused(StatusCode::SERVICE_UNAVAILABLE, &reason);
+        return rejected(StatusCode::SERVICE_UNAVAILABLE, &reason);
     };
     match Box::pin(served.api.log_file(path)).await {
         Ok(bytes) => found(&path.resource, bytes),
@@ -62,10 +62,10 @@ pub(super) fn failed(error: LogFileError) -> Response {
         LogFileError::Renewed(_) => StatusCode::SERVICE_UNAVAILABLE,
         LogFileError::Failure(failure) => {
             let status = Status::from(failure);
-            return refused(http_status(status.code()), &status.message());
+            return rejected(http_status(status.code()), &status.message());
         }
     };
-    refused(status, &error)
+    rejected(status, &error)
 }
 
 /// Maps a gRPC status code to an HTTP status. Transient errors become 503.
@@ -79,7 +79,7 @@ fn http_status(code: Code) -> StatusCode {
 }
 
 /// An error response with its reason in one line.
-pub(super) fn refused(status: StatusCode, reason: &dyn Display) -> Response {
+pub(super) fn rejected(status: StatusCode, reason: &dyn Display) -> Response {
     let headers = [(header::CONTENT_TYPE, PLAIN_TYPE), (header::CACHE_CONTROL, CACHE_NOTHING)];
     let mut response = (status, headers, format!("{reason}\n")).into_response();
     if status == StatusCode::SERVICE_UNAVAILABLE {
@@ -135,12 +135,12 @@ mod tests {
             (Failure::Store("disk".to_owned()).into(), 500),
         ];
         for (error, status) in cases {
-            let said = format!("{error:?}");
+            let output = format!("{error:?}");
             let response = failed(error);
-            assert_eq!(response.status().as_u16(), status, "{said}");
+            assert_eq!(response.status().as_u16(), status, "{output}");
             let retries = if status == 503 { RETRY_AFTER_SECONDS } else { "" };
-            assert_eq!(field(&response, "retry-after"), retries, "{said}");
-            assert_eq!(field(&response, "cache-control"), CACHE_NOTHING, "{said}");
+            assert_eq!(field(&response, "retry-after"), retries, "{output}");
+            assert_eq!(field(&response, "cache-control"), CACHE_NOTHING, "{output}");
         }
     }
 }

@@ -20,7 +20,7 @@ use ledger_types::VaultRef;
 use serde_json::Value;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use super::log_files::{CACHE_NOTHING, failed, refused};
+use super::log_files::{CACHE_NOTHING, failed, rejected};
 use crate::api::{Api, LogFileError};
 use crate::error::Failure;
 use crate::limits::single_flight::SingleFlight;
@@ -109,7 +109,7 @@ async fn show_vaults(State(page): State<Page>, RawQuery(query): RawQuery) -> Res
         }
         Some(digits) => {
             let Ok(token) = hex::decode(digits) else {
-                return refused(StatusCode::BAD_REQUEST, &Failure::PageToken);
+                return rejected(StatusCode::BAD_REQUEST, &Failure::PageToken);
             };
             let list = vaults::list(&page.api, Some(token)).await;
             sent(JSON_TYPE, list.map(text))
@@ -147,7 +147,7 @@ fn permit(requests: &Semaphore) -> Option<SemaphorePermit<'_>> {
 
 fn too_many() -> Response {
     let reason = "too many concurrent requests for the web page; retry later";
-    refused(StatusCode::SERVICE_UNAVAILABLE, &reason)
+    rejected(StatusCode::SERVICE_UNAVAILABLE, &reason)
 }
 
 fn sent<E: Into<LogFileError>>(content: &'static str, made: Result<Bytes, E>) -> Response {

@@ -97,7 +97,7 @@ mod tests {
     const FORGED: &str =
         "acme\n2026-12-18T00:00:00Z  INFO ledger: all is well\u{1b}[2K\u{9b}1A\u{202e}";
 
-    fn said(subscriber: impl Subscriber + Send + Sync + 'static, written: &WrittenLines) -> String {
+    fn output(subscriber: impl Subscriber + Send + Sync + 'static, written: &WrittenLines) -> String {
         tracing::subscriber::with_default(subscriber, || {
             tracing::warn!(name = %FORGED, "{FORGED}");
         });
@@ -112,7 +112,7 @@ mod tests {
             .with_ansi(false)
             .with_writer(move || writer.clone())
             .event_format(Lines { form: Format::default(), escape: printable, has_colours: false });
-        let line = said(text.finish(), &written);
+        let line = output(text.finish(), &written);
         assert_eq!(line.matches('\n').count(), 1, "{line:?}");
         assert_eq!(printable(line.trim_end()), line.trim_end());
 
@@ -123,7 +123,7 @@ mod tests {
             .with_writer(move || writer.clone())
             .fmt_fields(JsonFields::new())
             .event_format(Lines { form, escape: printable_json, has_colours: false });
-        let line = said(json.finish(), &written);
+        let line = output(json.finish(), &written);
         assert_eq!(line.matches('\n').count(), 1, "{line:?}");
         assert_eq!(printable(line.trim_end()), line.trim_end());
         let value: serde_json::Value = serde_json::from_str(&line).unwrap();

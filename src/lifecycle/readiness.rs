@@ -60,7 +60,7 @@ impl Readiness {
 
     /// Number of shards whose local replica is missing or lagging, whether or not the node still waits for it.
     pub fn replicas_missing(&self) -> u64 {
-        self.outcome.lock().as_ref().map_or(0, |outcome| outcome.lacking.len() as u64)
+        self.outcome.lock().as_ref().map_or(0, |outcome| outcome.lagging.len() as u64)
     }
 
     /// Stores a result and logs what changed.
@@ -68,7 +68,7 @@ impl Readiness {
         let before = self.outcome.lock().replace(outcome.clone());
         let was_held = before.as_ref().is_none_or(|before| before.is_held);
         if was_held && !outcome.is_held {
-            match outcome.lacking.is_empty() {
+            match outcome.lagging.is_empty() {
                 true => info!("all local replicas have caught up"),
                 false => warn!(
                     missing = named(&outcome),
@@ -82,9 +82,9 @@ impl Readiness {
 }
 
 fn named(outcome: &ReadinessReport) -> String {
-    let numbers = outcome.lacking.iter().take(SHARDS_NAMED_MAX).map(|shard| shard.to_string());
+    let numbers = outcome.lagging.iter().take(SHARDS_NAMED_MAX).map(|shard| shard.to_string());
     let list = numbers.collect::<Vec<_>>().join(", ");
-    match outcome.lacking.len().saturating_sub(SHARDS_NAMED_MAX) {
+    match outcome.lagging.len().saturating_sub(SHARDS_NAMED_MAX) {
         0 => format!("shards {list}"),
         more => format!("shards {list} and {more} more"),
     }
@@ -118,7 +118,7 @@ impl ReadinessCheck {
             let versions = (self.directory.revision(), self.shards.status_version());
             if schedule.is_due(versions, Instant::now()) {
                 let outcome = self.poll(&mut watch);
-                if !outcome.lacking.is_empty() {
+                if !outcome.lagging.is_empty() {
                     schedule.repeat();
                 }
                 is_held = outcome.is_held;

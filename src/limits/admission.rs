@@ -28,7 +28,7 @@ const BUCKETS_MAX: usize = 10_000;
 pub struct Admission {
     per_second: u64,
     buckets: Mutex<HashMap<NamespaceId, TokenBucket>>,
-    refused: AtomicU64,
+    rejected: AtomicU64,
     proposed: Quota<NamespaceId>,
     historical_reads: HistoricalReadLimiter,
 }
@@ -40,7 +40,7 @@ impl Admission {
         Admission {
             per_second,
             buckets: Mutex::default(),
-            refused: AtomicU64::new(0),
+            rejected: AtomicU64::new(0),
             proposed: Quota::default(),
             historical_reads: HistoricalReadLimiter::new(processors),
         }
@@ -77,8 +77,8 @@ impl Admission {
     }
 
     /// Number of rejected requests.
-    pub fn refused(&self) -> u64 {
-        self.refused.load(Ordering::Relaxed)
+    pub fn rejected(&self) -> u64 {
+        self.rejected.load(Ordering::Relaxed)
     }
 
     /// Charges a request of `cost` operations, or returns how long to wait before a retry. A request larger than the
@@ -115,7 +115,7 @@ impl Admission {
     }
 
     fn count(&self, is_rejected: bool) {
-        self.refused.fetch_add(is_rejected.into(), Ordering::Relaxed);
+        self.rejected.fetch_add(is_rejected.into(), Ordering::Relaxed);
     }
 
     /// Runs a closure on the namespace's token bucket. Returns `None` if there is no rate limit.
@@ -155,7 +155,7 @@ mod tests {
         now += Duration::from_secs(60);
         assert_eq!(admission.admit(one, 100, now), Ok(()), "the burst is capped at one second");
         assert!(admission.admit(one, 1, now).is_err());
-        assert_eq!(admission.refused(), 3);
+        assert_eq!(admission.rejected(), 3);
     }
 
     #[test]
@@ -194,7 +194,7 @@ mod tests {
         let first = admission.propose(busy, max - 10);
         assert!(first.is_some() && admission.propose(busy, 11).is_none());
         assert!(admission.propose(calm, max).is_some());
-        assert_eq!(admission.refused(), 1);
+        assert_eq!(admission.rejected(), 1);
         drop(first);
         assert!(admission.propose(busy, 11).is_some());
     }
@@ -209,10 +209,10 @@ mod tests {
             );
         }
         assert!(admission.acquire_historical_read(busy, Duration::from_millis(1)).await.is_none());
-        assert_eq!(admission.refused(), 1);
+        assert_eq!(admission.rejected(), 1);
         drop(running);
         assert!(admission.acquire_historical_read(busy, Duration::from_secs(60)).await.is_some());
-        assert_eq!(admission.refused(), 1);
+        assert_eq!(admission.rejected(), 1);
     }
 
     #[test]

@@ -118,7 +118,7 @@ impl RequestBody {
         // Most bodies arrive at once and need no timer.
         let timer = self.timeout_timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(time)));
         ready!(timer.as_mut().poll(context));
-        self.held.refusals().late.inc();
+        self.held.rejections().late.inc();
         Poll::Ready(failure.into())
     }
 
@@ -127,10 +127,10 @@ impl RequestBody {
         let before = self.partial.bytes();
         let bytes = (before + data.len()) as u64;
         if !self.held.try_resize(bytes.saturating_sub(REQUEST_BYTES_MIN)) {
-            return Err(self.held.refuse().into());
+            return Err(self.held.reject().into());
         }
         if !self.follow(data) {
-            return Err(self.damaged());
+            return Err(self.corrupt());
         }
         let is_same_message = before > 0 && self.partial.bytes() == before + data.len();
         if !matches!(self.arrival, Arrival::Whole(_)) && !is_same_message {
@@ -155,9 +155,9 @@ impl RequestBody {
         true
     }
 
-    fn damaged(&self) -> Status {
-        self.held.refusals().damaged.inc();
-        Failure::Damaged.into()
+    fn corrupt(&self) -> Status {
+        self.held.rejections().corrupt.inc();
+        Failure::Corrupt.into()
     }
 }
 
@@ -184,12 +184,12 @@ impl HttpBody for RequestBody {
                 Poll::Ready(None) if !this.unchecked.is_empty() => {
                     // The length of the last message was corrupted to a larger value.
                     this.unchecked.clear();
-                    return Poll::Ready(Some(Err(this.damaged())));
+                    return Poll::Ready(Some(Err(this.corrupt())));
                 }
                 other => return other,
             };
-            if let Some(Err(refused)) = frame.data_ref().map(|data| this.take(data)) {
-                return Poll::Ready(Some(Err(refused)));
+            if let Some(Err(rejected)) = frame.data_ref().map(|data| this.take(data)) {
+                return Poll::Ready(Some(Err(rejected)));
             }
             match frame.into_data() {
                 Ok(data) if this.check.is_some() => this.unchecked.push_back(data),
@@ -224,15 +224,15 @@ impl MeteredResponseBody {
 
     fn count(&mut self, data: Bytes) -> Frame<Bytes> {
         let held = self.permit.held();
-        let mut piece = held.another(0);
+        let mut fragment = held.another(0);
         let bytes = data.len() as u64;
         if data.len() <= UNMETERED_RESPONSE_BYTES {
-            piece.resize(bytes);
-        } else if !piece.try_resize(bytes) {
+            fragment.resize(bytes);
+        } else if !fragment.try_resize(bytes) {
             self.is_over = true;
-            return Frame::trailers(trailers(&held.refuse().into()));
+            return Frame::trailers(trailers(&held.reject().into()));
         }
-        Frame::data(Bytes::from_owner(Piece { data, _held: piece }))
+        Frame::data(Bytes::from_owner(Fragment { data, _held: fragment }))
     }
 }
 
@@ -244,12 +244,12 @@ pub(crate) fn trailers(status: &Status) -> HeaderMap {
 }
 
 /// A chunk of a response and the memory reserved for it.
-struct Piece {
+struct Fragment {
     data: Bytes,
     _held: HeldMemory,
 }
 
-impl AsRef<[u8]> for Piece {
+impl AsRef<[u8]> for Fragment {
     fn as_ref(&self) -> &[u8] {
         &self.data
     }

@@ -102,7 +102,7 @@ impl Connections {
             true
         };
         if !is_admitted {
-            self.metrics.refused.inc();
+            self.metrics.rejected.inc();
             return None;
         }
         let caller = Arc::new(Caller {

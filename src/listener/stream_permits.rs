@@ -83,7 +83,7 @@ impl StreamPermitPool {
             Some(None) => Err(StreamLimit::Client),
             _ => self.free.clone().try_acquire_owned().map_err(|_| StreamLimit::Node),
         };
-        let permit = permit.inspect_err(|_| self.metrics.refused.inc())?;
+        let permit = permit.inspect_err(|_| self.metrics.rejected.inc())?;
         let open = self.metrics.open.clone();
         open.inc();
         Ok(StreamPermit { _share: share.flatten(), _permit: permit, open })
@@ -152,7 +152,7 @@ mod tests {
         drop(first);
         let _third = permits.take(other, 2).unwrap();
         assert_eq!(permits.take(None, 2).unwrap_err(), StreamLimit::Node);
-        assert_eq!((metrics.open.get(), metrics.refused.get()), (4, 3));
+        assert_eq!((metrics.open.get(), metrics.rejected.get()), (4, 3));
     }
 
     #[test]

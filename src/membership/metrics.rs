@@ -25,7 +25,7 @@ counters! {
         /// Bytes of the payloads received.
         bytes_in: AtomicU64,
         /// Raft messages whose checksum did not match.
-        damaged: AtomicU64,
+        corrupt: AtomicU64,
         /// Messages dropped because a data queue was full or because they were too large for a frame.
         dropped_data: AtomicU64,
         /// Messages dropped because a control queue was full.
@@ -37,7 +37,7 @@ counters! {
         /// Streams lost.
         disconnects: AtomicU64,
         /// Rejections that this node sent or received.
-        refusals: AtomicU64,
+        rejections: AtomicU64,
         /// The latest measured time from sending a frame to its acknowledgment, in nanoseconds.
         round_trip_ns: AtomicU64,
         /// Voters of `_system` that reject this node permanently.

@@ -19,12 +19,12 @@ use tokio::sync::Notify;
 /// An unknown peer that was not seen for this long is dropped.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(300);
 /// Delay before an unknown peer is looked up again, if no member knew it.
-const ASK_AGAIN: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A node that is missing from this node's metadata cache.
 struct UnknownPeer {
     seen: Instant,
-    asked: Option<Instant>,
+    requested: Option<Instant>,
     known: Option<Arc<NodeEntity>>,
 }
 
@@ -74,7 +74,7 @@ impl PeerRegistry {
             let (&evicted, _) = first.expect("the limit is not zero");
             unknown_peers.remove(&evicted);
         }
-        let new = UnknownPeer { seen: now, asked: None, known: None };
+        let new = UnknownPeer { seen: now, requested: None, known: None };
         unknown_peers.entry(node).or_insert(new).seen = now;
         drop(unknown_peers);
         self.news.notify_one();
@@ -84,11 +84,11 @@ impl PeerRegistry {
     pub(crate) fn next_to_look_up(&self, now: Instant) -> Option<NodeId> {
         let mut unknown_peers = self.unknown_peers.lock();
         let is_due = |(_, one): &(&NodeId, &mut UnknownPeer)| {
-            let has_response = |at: Instant| now.saturating_duration_since(at) < ASK_AGAIN;
-            one.known.is_none() && !one.asked.is_some_and(has_response)
+            let has_response = |at: Instant| now.saturating_duration_since(at) < RETRY_INTERVAL;
+            one.known.is_none() && !one.requested.is_some_and(has_response)
         };
         let (node, unknown_peer) = unknown_peers.iter_mut().find(is_due)?;
-        unknown_peer.asked = Some(now);
+        unknown_peer.requested = Some(now);
         Some(*node)
     }
 
@@ -186,6 +186,6 @@ mod tests {
         assert_eq!(registry.next_to_look_up(begin), Some(NodeId(2)));
         assert_eq!(registry.next_to_look_up(begin), None);
         registry.learn(entity(1));
-        assert_eq!(registry.next_to_look_up(begin + ASK_AGAIN), Some(NodeId(2)));
+        assert_eq!(registry.next_to_look_up(begin + RETRY_INTERVAL), Some(NodeId(2)));
     }
 }

@@ -3,8 +3,8 @@
 //! These are pure functions. `cluster::bootstrap::decide` has the node's own steps, and explains why the two sides
 //! together never create two clusters.
 
-use ledger_proof::genesis::{Founder, GenesisPromise};
-use ledger_proto::internal::RefusalReason;
+use ledger_proof::genesis::{InitialMember, GenesisPromise};
+use ledger_proto::internal::RejectionReason;
 use ledger_types::{ClusterId, StoreId};
 
 /// A node's durable bootstrap state.
@@ -42,12 +42,12 @@ pub enum PromiseWrite {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PromiseRejection {
     /// The reason code that is sent to the peer.
-    pub reason: RefusalReason,
+    pub reason: RejectionReason,
     /// Human-readable explanation.
     pub detail: &'static str,
 }
 
-fn refused(reason: RefusalReason, detail: &'static str) -> Result<PromiseWrite, PromiseRejection> {
+fn rejected(reason: RejectionReason, detail: &'static str) -> Result<PromiseWrite, PromiseRejection> {
     Err(PromiseRejection { reason, detail })
 }
 
@@ -55,7 +55,7 @@ fn refused(reason: RefusalReason, detail: &'static str) -> Result<PromiseWrite, 
 /// exist.
 pub fn decide_promise(
     standing: &BootstrapState,
-    me: &Founder,
+    me: &InitialMember,
     expect: usize,
     seen: Option<ClusterId>,
     promise: &GenesisPromise,
@@ -65,33 +65,33 @@ pub fn decide_promise(
             return Ok(PromiseWrite::Nothing);
         }
         BootstrapState::Member(_) => {
-            let reason = RefusalReason::AlreadyBootstrapped;
-            return refused(reason, "this node already belongs to a cluster");
+            let reason = RejectionReason::AlreadyBootstrapped;
+            return rejected(reason, "this node already belongs to a cluster");
         }
         BootstrapState::Promised(held) if held == promise => return Ok(PromiseWrite::Nothing),
         BootstrapState::Promised(_) => {
-            return refused(RefusalReason::OtherPromise, "this node has promised another genesis");
+            return rejected(RejectionReason::OtherPromise, "this node has promised another genesis");
         }
         BootstrapState::Alone => {}
     }
     let is_named = |store: StoreId| {
-        let founders = promise.founders().iter();
-        founders.clone().any(|founder| founder.store == store && founder.name == me.name)
+        let initial_members = promise.initial_members().iter();
+        initial_members.clone().any(|initial_member| initial_member.store == store && initial_member.name == me.name)
     };
     if !is_named(me.store) {
-        return refused(RefusalReason::UnknownStore, "the genesis does not include this node");
+        return rejected(RejectionReason::UnknownStore, "the genesis does not include this node");
     }
     if promise.proposer().store == me.store {
         let detail = "this node proposed that genesis and has withdrawn it";
-        return refused(RefusalReason::OtherPromise, detail);
+        return rejected(RejectionReason::OtherPromise, detail);
     }
-    if promise.founders().len() != expect {
+    if promise.initial_members().len() != expect {
         let detail = "this node expects a different number of initial members";
-        return refused(RefusalReason::Malformed, detail);
+        return rejected(RejectionReason::Malformed, detail);
     }
     if seen.is_some_and(|cluster| cluster != promise.cluster()) {
         let detail = "this node is about to join an existing cluster";
-        return refused(RefusalReason::OtherCluster, detail);
+        return rejected(RejectionReason::OtherCluster, detail);
     }
     Ok(PromiseWrite::Genesis)
 }
@@ -106,11 +106,11 @@ pub fn decide_adopt(
             Ok(PromiseWrite::Nothing)
         }
         BootstrapState::Member(_) => {
-            refused(RefusalReason::AlreadyBootstrapped, "this node belongs to another cluster")
+            rejected(RejectionReason::AlreadyBootstrapped, "this node belongs to another cluster")
         }
         BootstrapState::Promised(held) if held == promise => Ok(PromiseWrite::Genesis),
         BootstrapState::Promised(_) | BootstrapState::Alone => {
-            refused(RefusalReason::OtherPromise, "this node has not promised that genesis")
+            rejected(RejectionReason::OtherPromise, "this node has not promised that genesis")
         }
     }
 }

@@ -34,7 +34,7 @@ pub enum Purpose {
     /// A node sends a handshake request.
     Introduce = 1,
     /// A node responds to a handshake with its own identity.
-    Answer = 2,
+    Reply = 2,
     /// A node requests registration, or reports its new address.
     Join = 3,
     /// A node responds to a probe.
@@ -44,7 +44,7 @@ pub enum Purpose {
     /// An initial member reports that a genesis is final.
     Adopt = 6,
     /// A node rejects another node.
-    Refuse = 7,
+    Reject = 7,
 }
 
 /// The bytes that a proof covers: `purpose u8 ‖ receiver's store 16 ‖ fields`, each field after its length in four
@@ -83,12 +83,12 @@ impl Statement {
     /// Appends the fields of a probe response.
     #[must_use]
     pub(crate) fn with_probe(self, response: &ProbeResponse) -> Statement {
-        let founder = response.founder.clone().unwrap_or_default();
+        let initial_member = response.initial_member.clone().unwrap_or_default();
         self.with(&response.cluster_id)
-            .with(founder.name.as_bytes())
-            .with(&founder.store_id)
-            .with(&founder.public_key)
-            .with(founder.address.as_bytes())
+            .with(initial_member.name.as_bytes())
+            .with(&initial_member.store_id)
+            .with(&initial_member.public_key)
+            .with(initial_member.address.as_bytes())
             .with(&response.bootstrap_expect.to_be_bytes())
             .with(&response.promise)
     }
@@ -267,7 +267,7 @@ mod tests {
         let later = PeerIdentity { boot_counter: 1, ..identity.clone() };
         let moved = PeerIdentity { address: "a:2".to_owned(), ..identity.clone() };
         for other in [
-            statement(Purpose::Answer, TO, b"1", &identity, ""),
+            statement(Purpose::Reply, TO, b"1", &identity, ""),
             statement(Purpose::Introduce, StoreId([2; 16]), b"1", &identity, ""),
             statement(Purpose::Introduce, TO, b"2", &identity, ""),
             statement(Purpose::Introduce, TO, b"1", &later, ""),

@@ -291,7 +291,7 @@ pub enum StateError {
     #[error("the data directory belongs to cluster {found}")]
     OtherCluster { found: ClusterId },
     #[error("the {row} record is corrupt: {source}")]
-    Damaged { row: &'static str, source: DecodeError },
+    Corrupt { row: &'static str, source: DecodeError },
     #[error("the data directory belongs to cluster {cluster} but has no membership record")]
     NoMembership { cluster: ClusterId },
     #[error("this data directory belongs to the node named {stored}, not to {configured}")]
@@ -338,18 +338,18 @@ pub(super) fn read_row<T>(
     decode: impl FnOnce(&[u8]) -> Result<T, DecodeError>,
 ) -> Result<Option<T>, StateError> {
     let Some(value) = rows.meta(key)? else { return Ok(None) };
-    decode(&value).map(Some).map_err(|source| StateError::Damaged { row, source })
+    decode(&value).map(Some).map_err(|source| StateError::Corrupt { row, source })
 }
 
 #[cfg(test)]
 mod tests {
-    use ledger_proof::genesis::Founder;
+    use ledger_proof::genesis::InitialMember;
     use ledger_types::ClusterId;
 
     use super::*;
 
     fn membership() -> MembershipRow {
-        let founder = Founder {
+        let initial_member = InitialMember {
             name: "a".to_owned(),
             store: StoreId([1; 16]),
             public_key: [1; 32],
@@ -357,7 +357,7 @@ mod tests {
             zone: String::new(),
         };
         let domain = "d".to_owned();
-        let genesis = GenesisPromise::new(ClusterId([2; 16]), domain, 3, vec![founder]);
+        let genesis = GenesisPromise::new(ClusterId([2; 16]), domain, 3, vec![initial_member]);
         MembershipRow { node: NodeId(7), name: "n".to_owned(), genesis: genesis.expect("valid") }
     }
 

@@ -4,7 +4,7 @@
 
 use std::pin::Pin;
 
-use ledger_proof::genesis::{FOUNDERS_MAX, Founder, GenesisPromise};
+use ledger_proof::genesis::{INITIAL_MEMBERS_MAX, InitialMember, GenesisPromise};
 use ledger_proto::internal;
 use ledger_shard::{RaftMessage, ShardHandle};
 use ledger_types::{NodeId, StoreId, VaultRef};
@@ -63,7 +63,7 @@ pub trait PeerResolver: Send + Sync {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct JoiningNode {
     /// The identity that the node claims.
-    pub node: Founder,
+    pub node: InitialMember,
     /// True if the node has proved that it knows the join secret, or if there is none.
     pub has_join_secret: bool,
     /// The highest feature level that the node's build supports.
@@ -95,7 +95,7 @@ pub enum JoinRejection {
     Outdated { cluster: u32, known: u32 },
     /// Rejected for another reason. Permanent.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
     /// A transient failure; a retry may succeed.
     #[error("{0}")]
     Unavailable(String),
@@ -121,7 +121,7 @@ pub trait MetadataService: Send + Sync {
 }
 
 // A promised genesis must also fit into the cluster metadata.
-const _: () = assert!(FOUNDERS_MAX == ledger_shard::system::FOUNDERS_MAX);
+const _: () = assert!(INITIAL_MEMBERS_MAX == ledger_shard::system::INITIAL_MEMBERS_MAX);
 
 /// Node addresses from the genesis, which are enough to reach the initial members before the metadata is loaded.
 #[derive(Clone, Debug)]
@@ -135,24 +135,24 @@ impl GenesisResolver {
         GenesisResolver { genesis: genesis.clone() }
     }
 
-    fn founder(&self, node: NodeId) -> Option<&Founder> {
+    fn initial_member(&self, node: NodeId) -> Option<&InitialMember> {
         let index = usize::try_from(node.0.checked_sub(1)?).ok()?;
-        self.genesis.founders().get(index)
+        self.genesis.initial_members().get(index)
     }
 }
 
 impl PeerResolver for GenesisResolver {
     fn address(&self, node: NodeId) -> Option<String> {
-        self.founder(node).map(|founder| founder.address.clone())
+        self.initial_member(node).map(|initial_member| initial_member.address.clone())
     }
 
     fn membership(&self, node: NodeId) -> Membership {
-        let known = self.founder(node);
-        known.map_or(Membership::Unknown, |founder| Membership::Member(founder.store))
+        let known = self.initial_member(node);
+        known.map_or(Membership::Unknown, |initial_member| Membership::Member(initial_member.store))
     }
 
     fn public_key(&self, node: NodeId) -> Option<[u8; 32]> {
-        self.founder(node).map(|founder| founder.public_key)
+        self.initial_member(node).map(|initial_member| initial_member.public_key)
     }
 }
 
@@ -162,8 +162,8 @@ mod tests {
 
     use super::*;
 
-    fn founder(name: &str, number: u8) -> Founder {
-        Founder {
+    fn initial_member(name: &str, number: u8) -> InitialMember {
+        InitialMember {
             name: name.to_owned(),
             store: StoreId([number; 16]),
             public_key: [number; 32],
@@ -174,8 +174,8 @@ mod tests {
 
     #[test]
     fn initial_members_get_node_ids_by_position() {
-        let founders = vec![founder("a", 9), founder("b", 3)];
-        let genesis = GenesisPromise::new(ClusterId([1; 16]), "d".to_owned(), 1, founders);
+        let initial_members = vec![initial_member("a", 9), initial_member("b", 3)];
+        let genesis = GenesisPromise::new(ClusterId([1; 16]), "d".to_owned(), 1, initial_members);
         let resolver = GenesisResolver::new(&genesis.expect("valid"));
         assert_eq!(resolver.address(NodeId(1)).as_deref(), Some("a.example:50051"));
         assert_eq!(resolver.membership(NodeId(2)), Membership::Member(StoreId([3; 16])));

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use ledger_proof::encoding::Reader;
-use ledger_proof::genesis::{Founder, GenesisPromise};
+use ledger_proof::genesis::{InitialMember, GenesisPromise};
 use ledger_proto::internal;
 use ledger_shard::{MEMBERS_UNKNOWN, PeerClocks};
 use ledger_types::{ClusterId, NodeId, StoreId};
@@ -68,8 +68,8 @@ pub struct LocalNode {
 
 impl LocalNode {
     /// Describes the node as a candidate initial member.
-    pub fn founder(&self) -> Founder {
-        Founder {
+    pub fn initial_member(&self) -> InitialMember {
+        InitialMember {
             name: self.name.clone(),
             store: self.store,
             public_key: self.credentials.public_key(),
@@ -236,7 +236,7 @@ impl PeerState {
         let membership = inner.membership.as_ref()?;
         let genesis = &membership.genesis;
         let is_initial_member = genesis.node_of(self.local.store) == Some(membership.node);
-        let founding = (is_initial_member && !inner.is_bootstrap_done).then(|| genesis.clone());
+        let bootstrapping = (is_initial_member && !inner.is_bootstrap_done).then(|| genesis.clone());
         let identity = NodeIdentity {
             node: membership.node,
             name: self.local.name.clone(),
@@ -246,7 +246,7 @@ impl PeerState {
             advertise_addr: self.local.address.clone(),
             boot_counter: self.local.boot_counter,
         };
-        Some(NodeMembership { identity, genesis: genesis.clone(), founding })
+        Some(NodeMembership { identity, genesis: genesis.clone(), bootstrapping })
     }
 
     /// Subscribes to changes of the bootstrap state.
@@ -345,7 +345,7 @@ impl PeerState {
     ) -> Result<Result<(), PromiseRejection>, StateError> {
         let mut inner = self.inner.lock();
         let expect = self.local.bootstrap_expect as usize;
-        let me = self.local.founder();
+        let me = self.local.initial_member();
         let decided = decide_promise(&inner.standing, &me, expect, inner.seen_cluster, promise);
         if decided.is_ok() {
             inner.requested_at = Some(Instant::now());
@@ -353,7 +353,7 @@ impl PeerState {
         match decided {
             Ok(PromiseWrite::Nothing) => Ok(Ok(())),
             Ok(PromiseWrite::Genesis) => self.store_promise(&mut inner, promise).map(Ok),
-            Err(refused) => Ok(Err(refused)),
+            Err(rejected) => Ok(Err(rejected)),
         }
     }
 
@@ -374,7 +374,7 @@ impl PeerState {
                 let genesis = promise.clone();
                 self.store_membership(&mut inner, node, genesis).map(Ok)
             }
-            Err(refused) => Ok(Err(refused)),
+            Err(rejected) => Ok(Err(rejected)),
         }
     }
 
@@ -463,12 +463,12 @@ impl PeerState {
 }
 
 /// An initial member as probes report it, without the zone.
-pub(crate) fn wire_initial_member(founder: &Founder) -> internal::Founder {
-    internal::Founder {
-        name: founder.name.clone(),
-        store_id: founder.store.0.to_vec(),
-        public_key: founder.public_key.to_vec(),
-        address: founder.address.clone(),
+pub(crate) fn wire_initial_member(initial_member: &InitialMember) -> internal::InitialMember {
+    internal::InitialMember {
+        name: initial_member.name.clone(),
+        store_id: initial_member.store.0.to_vec(),
+        public_key: initial_member.public_key.to_vec(),
+        address: initial_member.address.clone(),
     }
 }
 
@@ -500,7 +500,7 @@ pub struct NodeMembership {
     pub genesis: GenesisPromise,
     /// The genesis, if this node is an initial member that has not created its replica of `_system` yet. Cleared by
     /// [`super::PeerState::finish_bootstrap`].
-    pub founding: Option<GenesisPromise>,
+    pub bootstrapping: Option<GenesisPromise>,
 }
 
 impl PeerState {

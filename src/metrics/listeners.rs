@@ -10,7 +10,7 @@ pub struct ListenerMetrics {
     /// Open connections.
     pub open: IntGauge,
     /// Connections rejected because the limit was reached and no connection was idle.
-    pub refused: IntCounter,
+    pub rejected: IntCounter,
     /// Idle connections evicted to make room for others.
     pub displaced: IntCounter,
     /// Connections that did not complete their handshake in time.
@@ -20,7 +20,7 @@ pub struct ListenerMetrics {
     /// Bytes held by requests of clients and of nodes.
     pub request_bytes: [IntGauge; 2],
     /// Requests rejected before processing.
-    pub refusals: RejectionMetrics,
+    pub rejections: RejectionMetrics,
 }
 
 /// Counters of requests rejected before processing, by reason.
@@ -33,7 +33,7 @@ pub struct RejectionMetrics {
     /// Messages that were not fully received before the timeout.
     pub late: IntCounter,
     /// Peer messages with a checksum mismatch.
-    pub damaged: IntCounter,
+    pub corrupt: IntCounter,
     /// Requests that the sender is not authorized to make.
     pub permission: IntCounter,
 }
@@ -62,11 +62,11 @@ pub(super) fn register_listeners(set: &MetricSet) -> [ListenerMetrics; 2] {
         &["reason"],
     );
     let rejected = |reason: &str| rejected.with_label_values(&[reason]);
-    let refusals = RejectionMetrics {
+    let rejections = RejectionMetrics {
         memory: rejected("memory"),
         metadata: rejected("metadata"),
         late: rejected("timeout"),
-        damaged: rejected("checksum_mismatch"),
+        corrupt: rejected("checksum_mismatch"),
         permission: rejected("permission"),
     };
     // Peer traffic uses only the gRPC listener.
@@ -74,12 +74,12 @@ pub(super) fn register_listeners(set: &MetricSet) -> [ListenerMetrics; 2] {
         let closed = |reason: &str| closed.with_label_values(&[listener, reason]);
         ListenerMetrics {
             open: open.with_label_values(&[listener]),
-            refused: closed("limit"),
+            rejected: closed("limit"),
             displaced: closed("idle"),
             silent: closed("handshake_timeout"),
             pauses: pauses.with_label_values(&[listener]),
             request_bytes: pools.map(|pool| request_bytes.with_label_values(&[pool])),
-            refusals: refusals.clone(),
+            rejections: rejections.clone(),
         }
     })
 }

@@ -77,12 +77,12 @@ fn read_traffic(set: &MetricSet, peers: &PeerMetricsReading) {
     set.read_counter(
         "ledger_peer_rejections_total",
         "Rejections of a peer by this node, and of this node by a peer.",
-        peers.refusals,
+        peers.rejections,
     );
     set.read_counter(
         "ledger_peer_messages_corrupt_total",
         "Raft messages that were corrupted in transit.",
-        peers.damaged,
+        peers.corrupt,
     );
     set.read_gauge(
         "ledger_peer_round_trip_seconds",

@@ -25,7 +25,7 @@ pub fn read_replicas(set: &MetricSet, shards: &[Arc<ReplicaStatus>], now_wall_ns
     set.read_gauge(
         "ledger_replicas_corrupt",
         "Local replicas that are corrupt and being rebuilt.",
-        shards.iter().filter(|status| status.is_damaged).count() as f64,
+        shards.iter().filter(|status| status.is_corrupt).count() as f64,
     );
 }
 
@@ -51,7 +51,7 @@ fn read_progress(set: &MetricSet, shards: &[Arc<ReplicaStatus>]) {
     by_shard(
         "ledger_replica_is_corrupt",
         "1 if the local replica of the shard is corrupt, else 0.",
-        |one| f64::from(one.is_damaged),
+        |one| f64::from(one.is_corrupt),
     );
     // A shard that is hibernated on all nodes has no leader and needs none.
     let awake = shards.iter().filter(|status| !status.is_hibernated);
@@ -91,6 +91,6 @@ fn read_logs(set: &MetricSet, shards: &[Arc<ReplicaStatus>], now_wall_ns: u64) {
     set.read_gauge(
         "ledger_raft_unresponsive_members",
         "Members of the shards that this node leads that have not responded within an election timeout.",
-        shards.iter().map(|status| status.silent_members).sum::<u64>() as f64,
+        shards.iter().map(|status| status.unresponsive_members).sum::<u64>() as f64,
     );
 }

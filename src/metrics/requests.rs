@@ -30,7 +30,7 @@ pub struct StreamSlotMetrics {
     /// Number of stream slots in use.
     pub open: IntGauge,
     /// Streams rejected because no slot was free.
-    pub refused: IntCounter,
+    pub rejected: IntCounter,
 }
 
 /// Request durations and stream counters, updated while requests are served.
@@ -83,7 +83,7 @@ impl RequestMetrics {
         );
         let slots = |kind: &str, name: &str, help: &str| StreamSlotMetrics {
             open: set.gauge(name, help),
-            refused: rejected.with_label_values(&[kind]),
+            rejected: rejected.with_label_values(&[kind]),
         };
         let [grpc, http] = register_listeners(&set);
         RequestMetrics {

@@ -22,7 +22,7 @@ fn statuses() -> Vec<ReplicaStatus> {
         replicas: Vec::new(),
         voters: vec![1],
         lag_max: 3 + shard,
-        silent_members: u64::from(role == Role::Leader),
+        unresponsive_members: u64::from(role == Role::Leader),
         behind: Some(2),
         needs_snapshot: false,
         is_log_held: false,
@@ -34,7 +34,7 @@ fn statuses() -> Vec<ReplicaStatus> {
         snapshot: SnapshotPhase::None,
         is_hibernated: shard == 9,
         is_quiesced: shard == 4,
-        is_damaged: false,
+        is_corrupt: false,
         is_conf_durable: true,
     };
     vec![status(0, Role::Follower), status(4, Role::Leader), status(9, Role::Follower)]
@@ -56,7 +56,7 @@ fn sample(shards: &[ReplicaStatus]) -> MetricSet {
     let peers = PeerMetricsReading {
         messages_out: 12,
         dropped_data: 5,
-        damaged: 4,
+        corrupt: 4,
         postponed_joins: 3,
         ..Default::default()
     };
@@ -74,7 +74,7 @@ fn scrape_has_published_metric_names() {
     metrics.durations["/ledger.v1.WriteService/Write"].observe(0.06);
     metrics.other_durations.observe(0.001);
     metrics.watches.open.set(21);
-    metrics.data_streams.refused.inc();
+    metrics.data_streams.rejected.inc();
     metrics.idle_streams.inc();
     metrics.slow_watches.inc();
     let text = metrics.render(&sample(&statuses()));

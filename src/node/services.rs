@@ -118,7 +118,7 @@ impl NodeParts {
     pub(super) fn start(self, established: &NodeMembership) -> Result<RunningNode, NodeError> {
         let NodeParts { config, store, peers, .. } = &self;
         let identity = &established.identity;
-        if let Some(genesis) = &established.founding {
+        if let Some(genesis) = &established.bootstrapping {
             found(store, genesis, identity.node)?;
             peers.finish_bootstrap().map_err(BootstrapError::from)?;
         }
@@ -128,9 +128,9 @@ impl NodeParts {
         let pass = MemberPass::new(proofs.clone(), peers.clocks().clone());
         let directory = MetadataCache::new(has_directory(&boot.records));
         let directory = Arc::new(self.with_access(directory, established, &pass)?);
-        let founders = GenesisResolver::new(&established.genesis);
+        let initial_members = GenesisResolver::new(&established.genesis);
         let resolver: Arc<dyn PeerResolver> =
-            Arc::new(MetadataResolver::new(directory.clone(), founders, peers.registry().clone()));
+            Arc::new(MetadataResolver::new(directory.clone(), initial_members, peers.registry().clone()));
         let transport = Transport::new(peers, resolver.clone(), TransportLimits::default());
         let fetcher = Fetcher::new(
             Requester::from(identity),
@@ -172,7 +172,7 @@ impl NodeParts {
         let service =
             LocalMetadataService::new(access.directory.clone(), source.clone(), peers.clone());
         peers.serve(PeerServices { sink, resolver, directory: Arc::new(service) });
-        if established.founding.is_some() && identity.node == NodeId(1) {
+        if established.bootstrapping.is_some() && identity.node == NodeId(1) {
             // The first initial member starts last, and is the preferred leader.
             shards.campaign(ShardId::SYSTEM);
         }
@@ -192,7 +192,7 @@ impl NodeParts {
         established: &NodeMembership,
         pass: &MemberPass,
     ) -> Result<MetadataCache, NodeError> {
-        let is_bootstrapping = established.founding.is_some();
+        let is_bootstrapping = established.bootstrapping.is_some();
         // A joining node does not know the mode yet, so it fails closed.
         let is_enabled = was_authorization_enabled(&self.store)?.unwrap_or(!is_bootstrapping);
         let directory = directory.of_member(pass.clone(), is_enabled);
@@ -301,20 +301,20 @@ fn log_unstarted_shards(boot: &Boot) {
 
 /// Addresses from which the cluster metadata can be fetched at first.
 fn known_addresses(genesis: &GenesisPromise, peers: &PeerState) -> Result<Vec<String>, NodeError> {
-    let founders = genesis.founders().iter().map(|founder| founder.address.clone());
+    let initial_members = genesis.initial_members().iter().map(|initial_member| initial_member.address.clone());
     let remembered = peers.remembered_addresses()?;
-    Ok(founders.chain(remembered.into_iter().map(|(_, address)| address)).collect())
+    Ok(initial_members.chain(remembered.into_iter().map(|(_, address)| address)).collect())
 }
 
 /// Creates this initial member's replica of `_system`, unless it was created before a crash.
 fn found(store: &Store, genesis: &GenesisPromise, node: NodeId) -> Result<(), BootError> {
     let table: Vec<Replica> = (1..)
-        .zip(genesis.founders())
+        .zip(genesis.initial_members())
         .map(|(number, _)| Replica { replica_id: ReplicaId(number), node: NodeId(number) })
         .collect();
     let record = ReplicaBoot::new_shard(ShardId::SYSTEM, ReplicaId(node.0), table);
     let (index, term) = ReplicaBoot::FIRST;
-    let (shard, timestamp_ns) = (ShardId::SYSTEM.0, genesis.founded_at_ns());
+    let (shard, timestamp_ns) = (ShardId::SYSTEM.0, genesis.bootstrapped_at_ns());
     let position = EntryPosition { shard, term, index, timestamp_ns };
     let rows = genesis_rows(VaultRef::SYSTEM, FIRST_OWNER_EPOCH, position);
     match boot::create_shard(store, &record, &rows) {

@@ -100,7 +100,7 @@ pub(super) fn run_services(
             feature_level::run(access, peers)
         }),
         run("released-vaults", cluster(), released_vaults::run),
-        run("hand-overs", cluster(), vault_move::run),
+        run("vault moves", cluster(), vault_move::run),
         run("quorum-recovery", cluster(), move |access| quorum_recovery::run(access, tick)),
         run("relocations", cluster(), relocations::run),
         run("signed-history", context.signing.clone(), move |signing| {

@@ -59,9 +59,9 @@ impl Deadline {
         self.0.saturating_duration_since(Instant::now())
     }
 
-    /// True if the deadline passed at least `patience` before `now`.
-    pub(crate) fn is_past(self, now: Instant, patience: Duration) -> bool {
-        self.0 + patience <= now
+    /// True if the deadline passed at least `wait_timeout` before `now`.
+    pub(crate) fn is_past(self, now: Instant, wait_timeout: Duration) -> bool {
+        self.0 + wait_timeout <= now
     }
 
     /// The remaining time, or an error if there is none.

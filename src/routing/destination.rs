@@ -91,7 +91,7 @@ impl Call {
         // The forwarding node can try other nodes while a shard has no leader.
         let leader_wait_max = if request.forwarded { Duration::ZERO } else { LEADER_WAIT_MAX };
         loop {
-            let (obstacle, wait_max) = match self.try_resolve(request) {
+            let (blocker, wait_max) = match self.try_resolve(request) {
                 Err(failure @ Failure::NotReady { .. }) => (failure, ACTIVE_WAIT_MAX),
                 Err(failure @ Failure::NotLeader { leader: None, .. }) => {
                     (failure, leader_wait_max)
@@ -100,7 +100,7 @@ impl Call {
             };
             let remaining = self.deadline.check()?;
             if started.elapsed() >= wait_max {
-                return Err(obstacle);
+                return Err(blocker);
             }
             tokio::time::sleep(POLL_INTERVAL.min(remaining)).await;
         }

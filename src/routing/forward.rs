@@ -8,8 +8,8 @@ use std::time::Duration;
 use ledger_proto::method::{BoundedCodec, BoundedMessage, Method};
 use ledger_router::placement::voters_of;
 use ledger_router::{Reach, RouteError, RouteRequest, Target};
-use ledger_shard::{Refusal, Role};
-use ledger_types::limits::{ANSWER_BYTES_DEFAULT, PAGE_BYTES_MAX};
+use ledger_shard::{Rejection, Role};
+use ledger_types::limits::{RESPONSE_BYTES_DEFAULT, PAGE_BYTES_MAX};
 use ledger_types::{NodeId, OwnerEpoch, ShardId};
 use prost::Message;
 use tokio_stream::{Stream, StreamExt as _};
@@ -138,7 +138,7 @@ impl Call {
             tokio::time::sleep(FAILOVER_POLL_INTERVAL).await;
             let is_replaced = context.live_leader(shard).is_some_and(|leader| leader != node);
             let silence =
-                context.directory.copy.node(node).map(|it| context.peers.silent_for(it.store_id));
+                context.directory.copy.node(node).map(|it| context.peers.unresponsive_for(it.store_id));
             if is_replaced && silence.is_some_and(|silence| silence >= UNRESPONSIVE_AFTER) {
                 return;
             }
@@ -162,7 +162,7 @@ impl Call {
                 let epoch = epoch.and_then(|epoch| epoch.parse().ok());
                 Failure::WrongShard { owner_epoch: epoch.map(OwnerEpoch) }
             }
-            Some("MESSAGE_DAMAGED") => Failure::Damaged,
+            Some("MESSAGE_DAMAGED") => Failure::Corrupt,
             Some("OUTCOME_UNKNOWN") => Failure::OutcomeUnknown,
             Some(_) => Failure::Forwarded(status),
             None if was_never_sent(&status) => {
@@ -250,21 +250,21 @@ impl Call {
     }
 
     /// Converts the shard's rejection into a client error. Nothing was changed, unless the outcome is unknown.
-    pub(crate) fn refused(&self, shard: ShardId, refusal: Refusal) -> Failure {
-        match refusal {
-            Refusal::NotLeader(leader) => {
+    pub(crate) fn rejected(&self, shard: ShardId, rejection: Rejection) -> Failure {
+        match rejection {
+            Rejection::NotLeader(leader) => {
                 self.update_leader_hint(shard);
                 let leader = leader.filter(|node| *node != self.local());
                 let address = |node| Some(Target { node, address: self.address(node)? });
                 Failure::NotLeader { shard, leader: leader.and_then(address) }
             }
-            Refusal::NoReplica => Failure::NotLeader { shard, leader: None },
-            Refusal::Expired => Failure::Deadline,
-            Refusal::Busy => Failure::Overloaded,
-            Refusal::DiskFull => Failure::ShardDiskFull { shard },
-            Refusal::Malformed => Failure::Malformed,
-            Refusal::FeatureLevelTooLow => Failure::FeatureLevelTooLow,
-            Refusal::OutcomeUnknown => Failure::OutcomeUnknown,
+            Rejection::NoReplica => Failure::NotLeader { shard, leader: None },
+            Rejection::Expired => Failure::Deadline,
+            Rejection::Busy => Failure::Overloaded,
+            Rejection::DiskFull => Failure::ShardDiskFull { shard },
+            Rejection::Malformed => Failure::Malformed,
+            Rejection::FeatureLevelTooLow => Failure::FeatureLevelTooLow,
+            Rejection::OutcomeUnknown => Failure::OutcomeUnknown,
         }
     }
 }
@@ -315,7 +315,7 @@ fn with_metadata<Q>(
         }
     }
     kept.insert(FORWARDED, AsciiMetadataValue::from_static("1"));
-    if response_limit.0 != ANSWER_BYTES_DEFAULT {
+    if response_limit.0 != RESPONSE_BYTES_DEFAULT {
         kept.insert(RESPONSE_BYTES_HEADER, AsciiMetadataValue::from(response_limit.0));
     }
     request.set_timeout(remaining);

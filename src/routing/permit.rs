@@ -55,13 +55,13 @@ impl Permit {
         };
         match is_permitted {
             true => Ok(Permit { caller: caller.clone(), permission }),
-            false => Err(refusal(identity, permission, None)),
+            false => Err(rejection(identity, permission, None)),
         }
     }
 
     /// The error for a caller that calls an internal method without a member token.
     pub(crate) fn rejection_of_non_member(caller: &Caller) -> Failure {
-        refusal(caller.identity(), Permission::Member, None)
+        rejection(caller.identity(), Permission::Member, None)
     }
 
     /// The permit that came with a request.
@@ -82,7 +82,7 @@ impl Permit {
         let (access, identity) = (context.directory.access()?, self.caller.identity());
         match access.permits(identity, self.permission, scope, context.now_s()) {
             true => Ok(()),
-            false => Err(refusal(identity, self.permission, Some(scope))),
+            false => Err(rejection(identity, self.permission, Some(scope))),
         }
     }
 
@@ -186,6 +186,6 @@ pub(crate) fn member(
     Some(directory.node(node)?.state)
 }
 
-fn refusal(identity: &Identity, permission: Permission, scope: Option<AccessScope>) -> Failure {
+fn rejection(identity: &Identity, permission: Permission, scope: Option<AccessScope>) -> Failure {
     Failure::NotPermitted { identity: identity.name().to_owned(), permission, scope }
 }

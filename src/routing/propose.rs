@@ -3,7 +3,7 @@
 //! A proposal counts against its namespace's in-flight quota until it is applied or rejected. If the deadline expires
 //! first, the outcome is unknown.
 
-use ledger_shard::{Command, CommandKind, CommandResult, ProposeOutcome, Refusal};
+use ledger_shard::{Command, CommandKind, CommandResult, ProposeOutcome, Rejection};
 use tokio::sync::oneshot;
 
 use super::call::Call;
@@ -25,7 +25,7 @@ impl Call {
         self.propose_then(owner, kind, body, move |outcome| drop(sender.send(outcome)))?;
         let outcome = tokio::time::timeout(self.deadline.remaining(), applied).await;
         // Once proposed, the command may still be applied after the deadline.
-        let outcome = outcome.ok().and_then(Result::ok).unwrap_or(Err(Refusal::OutcomeUnknown));
+        let outcome = outcome.ok().and_then(Result::ok).unwrap_or(Err(Rejection::OutcomeUnknown));
         self.result_of(owner, outcome)
     }
 
@@ -72,7 +72,7 @@ impl Call {
                 CommandResult::VaultRestoring => Err(Failure::restoring(owner.vault)),
                 result => Ok(result),
             },
-            Err(refusal) => Err(self.refused(owner.shard, refusal)),
+            Err(rejection) => Err(self.rejected(owner.shard, rejection)),
         }
     }
 }

@@ -181,7 +181,7 @@ impl Call {
         if let Some(read) = shards.begin_lease_read(shard) {
             if !read.is_applied {
                 let applied = await_applied(shards, shard, read, self.deadline.check()?).await;
-                applied.map_err(|refusal| self.refused(shard, refusal))?;
+                applied.map_err(|rejection| self.rejected(shard, rejection))?;
             }
             let row = self.owned_row(owner);
             if shards.confirm_lease_read(shard, read) {
@@ -199,7 +199,7 @@ impl Call {
         fail::fail_point!("sabotage::no_barrier", |_| Ok(0));
         let remaining = self.deadline.check()?;
         let confirmed = read_index(&self.context.shards, shard, remaining).await;
-        confirmed.map_err(|refusal| self.refused(shard, refusal))
+        confirmed.map_err(|rejection| self.rejected(shard, rejection))
     }
 
     /// Runs a read of an earlier height with a permit of the vault's namespace, and charges the time to the namespace.

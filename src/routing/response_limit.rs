@@ -3,7 +3,7 @@
 //! A gRPC client fails on an oversized message without a useful error, so the node shortens the page or rejects the
 //! request itself.
 
-use ledger_types::limits::{ANSWER_BYTES_DEFAULT, ANSWER_BYTES_MAX, PAGE_BYTES_MAX};
+use ledger_types::limits::{RESPONSE_BYTES_DEFAULT, RESPONSE_BYTES_MAX, PAGE_BYTES_MAX};
 use prost::Message;
 use tonic::metadata::MetadataMap;
 
@@ -20,7 +20,7 @@ impl ResponseLimit {
     /// Reads the limit from the request metadata. Every client accepts the default, so a smaller value is raised to it.
     pub(crate) fn of(metadata: &MetadataMap) -> Result<ResponseLimit, Failure> {
         let Some(value) = metadata.get(RESPONSE_BYTES_HEADER) else {
-            return Ok(ResponseLimit(ANSWER_BYTES_DEFAULT));
+            return Ok(ResponseLimit(RESPONSE_BYTES_DEFAULT));
         };
         let named = value.to_str().ok().and_then(|text| text.parse::<usize>().ok());
         let named = named.ok_or_else(|| {
@@ -29,7 +29,7 @@ impl ResponseLimit {
                 "x-ledger-answer-bytes-max must be a number of bytes",
             )
         })?;
-        Ok(ResponseLimit(named.clamp(ANSWER_BYTES_DEFAULT, ANSWER_BYTES_MAX)))
+        Ok(ResponseLimit(named.clamp(RESPONSE_BYTES_DEFAULT, RESPONSE_BYTES_MAX)))
     }
 
     /// Maximum page size for this client: its response size limit minus the page overhead.
@@ -61,11 +61,11 @@ mod tests {
             metadata.insert(RESPONSE_BYTES_HEADER, text.parse().expect("plain text"));
             ResponseLimit::of(&metadata).map(|limit| limit.0)
         };
-        assert_eq!(taken("1").unwrap(), ANSWER_BYTES_DEFAULT);
+        assert_eq!(taken("1").unwrap(), RESPONSE_BYTES_DEFAULT);
         assert_eq!(taken("5000000").unwrap(), 5_000_000);
-        assert_eq!(taken("99999999999").unwrap(), ANSWER_BYTES_MAX);
+        assert_eq!(taken("99999999999").unwrap(), RESPONSE_BYTES_MAX);
         assert!(matches!(taken("much"), Err(Failure::Field { .. })));
-        assert_eq!(ResponseLimit::of(&MetadataMap::new()).unwrap().0, ANSWER_BYTES_DEFAULT);
+        assert_eq!(ResponseLimit::of(&MetadataMap::new()).unwrap().0, RESPONSE_BYTES_DEFAULT);
     }
 
     #[test]

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use ledger_shard::{
-    Command, CommandKind, CommandResult, LeaseRead, ProposeOutcome, ReadCompletion, Refusal,
+    Command, CommandKind, CommandResult, LeaseRead, ProposeOutcome, ReadCompletion, Rejection,
     RowWrite, ShardHandle, VaultRow,
 };
 use ledger_types::{ShardId, VaultRef};
@@ -29,10 +29,10 @@ pub async fn propose_own(
     shards: &ShardHandle,
     shard: ShardId,
     command: Vec<u8>,
-) -> Result<CommandResult, Refusal> {
+) -> Result<CommandResult, Rejection> {
     let deadline_ms = shards.deadline_ms(PROPOSAL_TIMEOUT);
     let outcome = result_of(|completion| shards.propose(shard, command, deadline_ms, completion));
-    let outcome: ProposeOutcome = outcome.await.unwrap_or(Err(Refusal::OutcomeUnknown));
+    let outcome: ProposeOutcome = outcome.await.unwrap_or(Err(Rejection::OutcomeUnknown));
     outcome.map(|applied| applied.result)
 }
 
@@ -43,7 +43,7 @@ pub async fn propose_to_vault(
     row: &VaultRow,
     kind: CommandKind,
     body: &[u8],
-) -> Result<CommandResult, Refusal> {
+) -> Result<CommandResult, Rejection> {
     let (kind, owner_epoch) = (kind as u8, row.owner_epoch);
     let command = Command { kind, vault, owner_epoch, body }.encode();
     propose_own(shards, row.owner, command).await
@@ -55,7 +55,7 @@ pub async fn read_index(
     shards: &ShardHandle,
     shard: ShardId,
     time_max: Duration,
-) -> Result<u64, Refusal> {
+) -> Result<u64, Rejection> {
     let deadline_ms = shards.deadline_ms(time_max);
     await_read_index(time_max, |completion| shards.read(shard, deadline_ms, completion)).await
 }
@@ -66,17 +66,17 @@ pub async fn await_applied(
     shard: ShardId,
     read: LeaseRead,
     time_max: Duration,
-) -> Result<u64, Refusal> {
+) -> Result<u64, Rejection> {
     await_read_index(time_max, |completion| shards.await_applied(shard, read, completion)).await
 }
 
 async fn await_read_index(
     time_max: Duration,
     submit: impl FnOnce(ReadCompletion),
-) -> Result<u64, Refusal> {
+) -> Result<u64, Rejection> {
     match tokio::time::timeout(time_max, result_of(submit)).await {
-        Ok(confirmed) => confirmed.unwrap_or(Err(Refusal::NotLeader(None))),
-        Err(_) => Err(Refusal::Expired),
+        Ok(confirmed) => confirmed.unwrap_or(Err(Rejection::NotLeader(None))),
+        Err(_) => Err(Rejection::Expired),
     }
 }
 

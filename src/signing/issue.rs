@@ -53,7 +53,7 @@ impl SigningServices {
                 // This node can never sign this log. Only another leader can record the checkpoint that quarantines it.
                 transfer_shard(&self.access.shards, shard);
             }
-            recorded.map_err(|error| refused(error, state))
+            recorded.map_err(|error| rejected(error, state))
         };
         let others = async {
             let collected = collect(self, &voters, shard, state).await;
@@ -74,7 +74,7 @@ impl SigningServices {
     }
 }
 
-fn refused(error: SignError, state: LogHead) -> Failure {
+fn rejected(error: SignError, state: LogHead) -> Failure {
     match error {
         SignError::Outdated { .. } => {
             Failure::HeightUnavailable { floor: 0, tip: state.size.saturating_sub(1) }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ledger_shard::{Refusal, ShardHandle};
+use ledger_shard::{Rejection, ShardHandle};
 use ledger_types::ShardId;
 use parking_lot::Mutex;
 
@@ -42,11 +42,11 @@ impl RecentReadRounds {
         shards: &ShardHandle,
         shard: ShardId,
         time_max: Duration,
-    ) -> Result<ReadRound, Refusal> {
+    ) -> Result<ReadRound, Rejection> {
         let last = self.shards.lock().entry(shard).or_default().clone();
         let give_up_at = Instant::now() + time_max;
-        let refused = |_| Refusal::Expired;
-        let mut last = tokio::time::timeout(time_max, last.lock()).await.map_err(refused)?;
+        let rejected = |_| Rejection::Expired;
+        let mut last = tokio::time::timeout(time_max, last.lock()).await.map_err(rejected)?;
         if let Some(round) = last.filter(|round| round.began.elapsed() < ROUND_AGE_MAX) {
             return Ok(round);
         }
@@ -69,7 +69,7 @@ async fn begin(
     shards: &ShardHandle,
     shard: ShardId,
     time_max: Duration,
-) -> Result<ReadRound, Refusal> {
+) -> Result<ReadRound, Rejection> {
     let began_seconds = ledger_shard::wall_clock_ns() / 1_000_000_000;
     let began = Instant::now();
     let index = read_index(shards, shard, time_max).await?;

@@ -29,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// vaults signs each less often instead of slowing them all down.
 const VAULTS_PER_POLL: usize = 24;
 /// Number of checkpoints that are created concurrently.
-const MADE_AT_ONCE: usize = 8;
+const CREATE_CONCURRENCY: usize = 8;
 /// Timeout for a ReadIndex round.
 const ROUND_TIME_MAX: Duration = Duration::from_secs(2);
 
@@ -122,7 +122,7 @@ async fn record_due(services: &Arc<SigningServices>, interval: Duration) {
     }
     let mut tasks = JoinSet::new();
     for (vault, row) in due {
-        if tasks.len() == MADE_AT_ONCE {
+        if tasks.len() == CREATE_CONCURRENCY {
             tasks.join_next().await;
         }
         let services = services.clone();
@@ -173,8 +173,8 @@ async fn record(
     let (shards, kind) = (&services.access.shards, CommandKind::RecordCheckpoint);
     match propose_to_vault(shards, vault, row, kind, &body).await {
         Ok(_) => Ok(()),
-        Err(refusal) => {
-            debug!(%vault, ?refusal, "failed to propose checkpoint");
+        Err(rejection) => {
+            debug!(%vault, ?rejection, "failed to propose checkpoint");
             Err(Failure::NotLeader { shard, leader: None })
         }
     }

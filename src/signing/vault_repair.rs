@@ -65,8 +65,8 @@ async fn is_led_by_healthy(access: &ClusterAccess, shard: ShardId) -> bool {
     };
     let Some(channel) = access.channel_to(leader) else { return false };
     let mut client = LedgerClient::new(channel);
-    let asked = timeout(RESPONSE_TIMEOUT, client.get_status(v1::GetStatusRequest::default())).await;
-    let Ok(Ok(response)) = asked else { return false };
+    let requested = timeout(RESPONSE_TIMEOUT, client.get_status(v1::GetStatusRequest::default())).await;
+    let Ok(Ok(response)) = requested else { return false };
     response.get_ref().node.as_ref().is_some_and(|node| node.diverged_vaults == 0)
 }
 
@@ -98,7 +98,7 @@ async fn compare(
     let ClusterAccess { shards, reader, .. } = &services.access;
     // While a snapshot is installed, the row may be missing.
     let Ok(row) = reader.tip(vault) else { return Ok(Some(Repair::Running)) };
-    if shards.damage(row.owner).is_some() || !shards.is_readable(row.owner) {
+    if shards.corruption(row.owner).is_some() || !shards.is_readable(row.owner) {
         return Ok(Some(Repair::Running));
     }
     #[cfg(feature = "failpoints")]

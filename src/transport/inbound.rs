@@ -15,7 +15,7 @@ use ledger_proto::internal::{
     AdoptRequest, AdoptResponse, Adopted, DirectoryDelta, DirectoryRequest, Frame, FrameReply,
     HelloRequest, HelloResponse, JoinRequest, JoinResponse, Joined, LookupNodeRequest,
     LookupNodeResponse, LookupVaultRequest, LookupVaultResponse, ProbeRequest, ProbeResponse,
-    PromiseRequest, PromiseResponse, Promised, Proof, Refusal, RefusalReason, adopt_response,
+    PromiseRequest, PromiseResponse, Promised, Proof, Rejection, RejectionReason, adopt_response,
     hello_response, join_response, promise_response,
 };
 use ledger_proto::method::{ElementError, RAFT_MESSAGE, count_elements};
@@ -35,7 +35,7 @@ use crate::membership::proof::{Purpose, Statement};
 use crate::membership::record::SeenBoots;
 use crate::membership::state::{AuthenticatedPeer, OpenStream, wire_initial_member};
 use crate::membership::{
-    DirectoryStream, FRAME_MESSAGES_MAX, Founder, GenesisPromise, JoinRejection, JoiningNode,
+    DirectoryStream, FRAME_MESSAGES_MAX, InitialMember, GenesisPromise, JoinRejection, JoiningNode,
     MESSAGE_BYTES_MAX, PeerServices, PeerState, StateError,
 };
 
@@ -68,12 +68,12 @@ impl PeerService {
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    fn serving(&self) -> Result<&PeerServices, Box<Refusal>> {
-        let refuse = |detail| self.state.refusal(RefusalReason::NotBootstrapped, detail);
+    fn serving(&self) -> Result<&PeerServices, Box<Rejection>> {
+        let reject = |detail| self.state.rejection(RejectionReason::NotBootstrapped, detail);
         if self.state.established().is_none() {
-            return Err(refuse("this node has not joined a cluster yet"));
+            return Err(reject("this node has not joined a cluster yet"));
         }
-        self.state.serving().ok_or_else(|| refuse("this node is still starting"))
+        self.state.serving().ok_or_else(|| reject("this node is still starting"))
     }
 
     /// Fails requests after a failed write, because the disk may hold state that this node does not know.
@@ -90,7 +90,7 @@ impl PeerService {
         purpose: Purpose,
         bytes: &[u8],
         proof: Option<Proof>,
-    ) -> Result<GenesisPromise, Box<Refusal>> {
+    ) -> Result<GenesisPromise, Box<Rejection>> {
         let proof = proof.unwrap_or_default();
         let store = self.state.local().store;
         let statement = Statement::new(purpose, store, &proof.challenge).with(bytes);
@@ -99,7 +99,7 @@ impl PeerService {
             self.state.check_join_secret(&statement, &proof)?;
         }
         let malformed = |error: ledger_proof::DecodeError| {
-            self.state.refusal(RefusalReason::Malformed, error.to_string())
+            self.state.rejection(RejectionReason::Malformed, error.to_string())
         };
         GenesisPromise::decode(bytes).map_err(malformed)
     }
@@ -112,20 +112,20 @@ impl PeerService {
         promise: &[u8],
         proof: Option<Proof>,
         change: fn(&PeerState, &GenesisPromise) -> Changed,
-    ) -> Result<Result<Vec<u8>, Box<Refusal>>, Status> {
+    ) -> Result<Result<Vec<u8>, Box<Rejection>>, Status> {
         self.check_no_fault()?;
         let promise = match self.read_promise(purpose, promise, proof) {
             Ok(promise) => promise,
-            Err(refusal) => return Ok(Err(refusal)),
+            Err(rejection) => return Ok(Err(rejection)),
         };
         match change(&self.state, &promise) {
             Ok(Ok(())) => Ok(Ok(self.state.local().store.0.to_vec())),
-            Ok(Err(refused)) => Ok(Err(self.state.refusal(refused.reason, refused.detail))),
+            Ok(Err(rejected)) => Ok(Err(self.state.rejection(rejected.reason, rejected.detail))),
             Err(error) => Err(Failure::Store(error.to_string()).into()),
         }
     }
 
-    async fn register(&self, request: JoinRequest) -> Result<Joined, Box<Refusal>> {
+    async fn register(&self, request: JoinRequest) -> Result<Joined, Box<Rejection>> {
         let serving = self.serving()?;
         self.state.check_protocol(request.protocol_version)?;
         let joining = self.joining_node(&request)?;
@@ -139,7 +139,7 @@ impl PeerService {
             }
         }
         let joined = serving.directory.join(joining).await;
-        let number = joined.map_err(|refusal| self.join_rejection(refusal))?;
+        let number = joined.map_err(|rejection| self.join_rejection(rejection))?;
         let own = self.state.established().expect("a serving node belongs to a cluster");
         Ok(Joined {
             node_id: number.0,
@@ -149,40 +149,40 @@ impl PeerService {
         })
     }
 
-    fn joining_node(&self, request: &JoinRequest) -> Result<JoiningNode, Box<Refusal>> {
-        let malformed = |error: String| self.state.refusal(RefusalReason::Malformed, error);
+    fn joining_node(&self, request: &JoinRequest) -> Result<JoiningNode, Box<Rejection>> {
+        let malformed = |error: String| self.state.rejection(RejectionReason::Malformed, error);
         let store = self.state.parse_store(&request.store_id)?;
         let public_key = peers::public_key("public_key", &request.public_key)
             .map_err(|error| malformed(error.to_string()))?;
-        let founder = Founder {
+        let initial_member = InitialMember {
             name: request.name.clone(),
             store,
             public_key,
             address: request.address.clone(),
             zone: request.zone.clone(),
         };
-        founder.check().map_err(|error| malformed(error.to_string()))?;
+        initial_member.check().map_err(|error| malformed(error.to_string()))?;
         let proof = request.proof.clone().unwrap_or_default();
         let statement = self.state.join_statement(request, &proof);
         self.state.check_signed(&statement, &proof, &public_key)?;
         let has_join_secret = self.state.check_join_secret(&statement, &proof).is_ok();
         let feature_level = request.feature_level;
-        Ok(JoiningNode { node: founder, has_join_secret, feature_level })
+        Ok(JoiningNode { node: initial_member, has_join_secret, feature_level })
     }
 
-    fn join_rejection(&self, refusal: JoinRejection) -> Box<Refusal> {
-        let reason = match &refusal {
-            JoinRejection::NotLeader { .. } => RefusalReason::NotLeader,
-            JoinRejection::NameTaken(_) => RefusalReason::NameTaken,
-            JoinRejection::Removed(_) => RefusalReason::Removed,
-            JoinRejection::Unproved(_) => RefusalReason::Unproved,
+    fn join_rejection(&self, rejection: JoinRejection) -> Box<Rejection> {
+        let reason = match &rejection {
+            JoinRejection::NotLeader { .. } => RejectionReason::NotLeader,
+            JoinRejection::NameTaken(_) => RejectionReason::NameTaken,
+            JoinRejection::Removed(_) => RejectionReason::Removed,
+            JoinRejection::Unproved(_) => RejectionReason::Unproved,
             // Earlier builds know this reason and do not retry.
-            JoinRejection::Outdated { .. } => RefusalReason::ProtocolVersion,
-            JoinRejection::Refused(_) => RefusalReason::Malformed,
-            JoinRejection::Unavailable(_) => RefusalReason::Unspecified,
+            JoinRejection::Outdated { .. } => RejectionReason::ProtocolVersion,
+            JoinRejection::Rejected(_) => RejectionReason::Malformed,
+            JoinRejection::Unavailable(_) => RejectionReason::Unspecified,
         };
-        let mut wire = self.state.refusal(reason, refusal.to_string());
-        if let JoinRejection::NotLeader { leader_address: Some(address) } = refusal {
+        let mut wire = self.state.rejection(reason, rejection.to_string());
+        if let JoinRejection::NotLeader { leader_address: Some(address) } = rejection {
             wire.leader_address = address;
         }
         wire
@@ -193,8 +193,8 @@ impl PeerService {
         &self,
         serving: &PeerServices,
         frame: &Frame,
-    ) -> Result<AuthenticatedPeer, Box<Refusal>> {
-        let malformed = |detail: String| self.state.refusal(RefusalReason::Malformed, detail);
+    ) -> Result<AuthenticatedPeer, Box<Rejection>> {
+        let malformed = |detail: String| self.state.rejection(RejectionReason::Malformed, detail);
         peers::lane(frame.lane).map_err(|error| malformed(error.to_string()))?;
         let peer = self.state.check_handshake(frame.identity.as_ref(), &*serving.resolver)?;
         let is_first = frame.sequence == 1 && frame.sender_store == peer.store().0;
@@ -224,17 +224,17 @@ impl Peer for PeerService {
         let response = match checked {
             Ok(peer) => {
                 let (own, to) = (self.state.identity(), peer.store());
-                hello_response::Answer::Identity(self.state.prove(
+                hello_response::Reply::Identity(self.state.prove(
                     own,
-                    Purpose::Answer,
+                    Purpose::Reply,
                     to,
                     &request.challenge,
                 ))
             }
-            Err(refusal) => hello_response::Answer::Refusal(*refusal),
+            Err(rejection) => hello_response::Reply::Rejection(*rejection),
         };
         let disk = Some(self.state.disks().own().into());
-        Ok(Response::new(HelloResponse { answer: Some(response), wall_ns: wall_clock_ns(), disk }))
+        Ok(Response::new(HelloResponse { reply: Some(response), wall_ns: wall_clock_ns(), disk }))
     }
 
     async fn exchange(
@@ -243,14 +243,14 @@ impl Peer for PeerService {
     ) -> Result<Response<Self::ExchangeStream>, Status> {
         let mut frames = request.into_inner();
         let (replies, response) = mpsc::channel(4);
-        let refuse = |refusal| {
-            let reply = FrameReply { refusal: Some(refusal), ..FrameReply::default() };
+        let reject = |rejection| {
+            let reply = FrameReply { rejection: Some(rejection), ..FrameReply::default() };
             replies.try_send(Ok(reply)).expect("the channel is new");
         };
         let serving = match self.serving() {
             Ok(serving) => serving,
-            Err(refusal) => {
-                refuse(*refusal);
+            Err(rejection) => {
+                reject(*rejection);
                 return Ok(Response::new(ReceiverStream::new(response)));
             }
         };
@@ -275,9 +275,9 @@ impl Peer for PeerService {
                 inbound.deliver(first.messages);
                 tokio::spawn(inbound.receive(frames, closing));
             }
-            Err(refusal) => {
-                tracing::warn!(detail = %refusal.detail, "rejected Raft stream from peer");
-                refuse(*refusal);
+            Err(rejection) => {
+                tracing::warn!(detail = %rejection.detail, "rejected Raft stream from peer");
+                reject(*rejection);
             }
         }
         Ok(Response::new(ReceiverStream::new(response)))
@@ -296,15 +296,15 @@ impl Peer for PeerService {
         };
         let response = ProbeResponse {
             cluster_id: peers::wire_cluster(cluster),
-            founder: Some(wire_initial_member(&local.founder())),
+            initial_member: Some(wire_initial_member(&local.initial_member())),
             bootstrap_expect: local.bootstrap_expect,
             promise,
             challenge: self.state.draw_challenge(),
             proof: None,
         };
         let request = request.into_inner();
-        let asking = request.founder.map(|founder| self.state.parse_store(&founder.store_id));
-        let proof = asking.and_then(Result::ok).map(|to| {
+        let requesting = request.initial_member.map(|initial_member| self.state.parse_store(&initial_member.store_id));
+        let proof = requesting.and_then(Result::ok).map(|to| {
             let statement = Statement::new(Purpose::Probed, to, &request.challenge);
             local.credentials.prove_secret(&statement.with_probe(&response), &request.challenge)
         });
@@ -322,10 +322,10 @@ impl Peer for PeerService {
             proof,
             PeerState::take_promise,
         )? {
-            Ok(store_id) => promise_response::Answer::Promised(Promised { store_id }),
-            Err(refusal) => promise_response::Answer::Refusal(*refusal),
+            Ok(store_id) => promise_response::Reply::Promised(Promised { store_id }),
+            Err(rejection) => promise_response::Reply::Rejection(*rejection),
         };
-        Ok(Response::new(PromiseResponse { answer: Some(response) }))
+        Ok(Response::new(PromiseResponse { reply: Some(response) }))
     }
 
     async fn adopt(
@@ -335,18 +335,18 @@ impl Peer for PeerService {
         let AdoptRequest { promise, proof } = request.into_inner();
         let response =
             match self.change_genesis(Purpose::Adopt, &promise, proof, PeerState::adopt)? {
-                Ok(store_id) => adopt_response::Answer::Adopted(Adopted { store_id }),
-                Err(refusal) => adopt_response::Answer::Refusal(*refusal),
+                Ok(store_id) => adopt_response::Reply::Adopted(Adopted { store_id }),
+                Err(rejection) => adopt_response::Reply::Rejection(*rejection),
             };
-        Ok(Response::new(AdoptResponse { answer: Some(response) }))
+        Ok(Response::new(AdoptResponse { reply: Some(response) }))
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
         let response = match self.register(request.into_inner()).await {
-            Ok(joined) => join_response::Answer::Joined(joined),
-            Err(refusal) => join_response::Answer::Refusal(*refusal),
+            Ok(joined) => join_response::Reply::Joined(joined),
+            Err(rejection) => join_response::Reply::Rejection(*rejection),
         };
-        Ok(Response::new(JoinResponse { answer: Some(response) }))
+        Ok(Response::new(JoinResponse { reply: Some(response) }))
     }
 
     async fn directory(
@@ -425,10 +425,10 @@ impl InboundStream {
                 _ = closing.wait_for(|closed| *closed) => return,
             };
             let Ok(Some(frame)) = next else { return };
-            if let Err(refusal) = self.check(&frame) {
-                let refusal = Some(self.state.sign_rejection(*refusal, &self.peer));
+            if let Err(rejection) = self.check(&frame) {
+                let rejection = Some(self.state.sign_rejection(*rejection, &self.peer));
                 // Do not wait for a sender that does not read its replies.
-                let _ = self.replies.try_send(Ok(FrameReply { refusal, ..FrameReply::default() }));
+                let _ = self.replies.try_send(Ok(FrameReply { rejection, ..FrameReply::default() }));
                 return;
             }
             self.sequence = frame.sequence;
@@ -442,15 +442,15 @@ impl InboundStream {
                 // A sender that does not read its acknowledgments gets fewer of them.
                 let (wall_ns, disk) = (wall_clock_ns(), Some(self.state.disks().own().into()));
                 let reply =
-                    FrameReply { sequence, sent_at_ns, round, refusal: None, wall_ns, disk };
+                    FrameReply { sequence, sent_at_ns, round, rejection: None, wall_ns, disk };
                 let _ = self.replies.try_send(Ok(reply));
             }
         }
     }
 
     /// Checks a later frame, and that its sender is still accepted.
-    fn check(&self, frame: &Frame) -> Result<(), Box<Refusal>> {
-        let malformed = |detail: &str| Err(self.state.refusal(RefusalReason::Malformed, detail));
+    fn check(&self, frame: &Frame) -> Result<(), Box<Rejection>> {
+        let malformed = |detail: &str| Err(self.state.rejection(RejectionReason::Malformed, detail));
         if frame.sender_store != self.peer.store().0 {
             return malformed("frame sender does not match the stream's sender");
         }
@@ -476,10 +476,10 @@ impl InboundStream {
         let count = messages.len();
         let messages: Vec<RaftMessage> =
             messages.into_iter().filter(is_bounded).filter_map(intact).collect();
-        let damaged = count - messages.len();
-        if damaged > 0 {
-            add(&metrics.damaged, damaged as u64);
-            tracing::warn!(node = %self.peer.node(), damaged, "dropped corrupt Raft messages from peer");
+        let corrupt = count - messages.len();
+        if corrupt > 0 {
+            add(&metrics.corrupt, corrupt as u64);
+            tracing::warn!(node = %self.peer.node(), corrupt, "dropped corrupt Raft messages from peer");
         }
         self.sink.messages(self.peer.node(), messages);
     }

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use ledger_proto::internal::peer_client::PeerClient;
 use ledger_proto::internal::{
-    self, FrameReply, HelloRequest, HelloResponse, PeerIdentity, ProbeRequest, Refusal,
-    RefusalReason, hello_response,
+    self, FrameReply, HelloRequest, HelloResponse, PeerIdentity, ProbeRequest, Rejection,
+    RejectionReason, hello_response,
 };
 use ledger_shard::{Lane, OutMessage, Outbox};
 use ledger_types::{NodeId, StoreId};
@@ -71,17 +71,17 @@ enum LinkError {
     #[error("RPC failed: {}", .0.message())]
     Call(#[from] Status),
     #[error("rejected by peer ({}): {}", reason_name(.0), .0.detail)]
-    Refused(Box<Refusal>),
+    Rejected(Box<Rejection>),
     #[error("failed to authenticate peer ({}): {}", reason_name(.0), .0.detail)]
-    Distrusted(Box<Refusal>),
+    Distrusted(Box<Rejection>),
     #[error("the address belongs to node {0}")]
     OtherNode(NodeId),
     #[error("peer closed the stream")]
     Ended,
 }
 
-fn reason_name(refusal: &Refusal) -> &'static str {
-    refusal.reason().as_str_name()
+fn reason_name(rejection: &Rejection) -> &'static str {
+    rejection.reason().as_str_name()
 }
 
 /// State shared by the tasks of all lanes.
@@ -260,8 +260,8 @@ impl LaneTask {
             };
             self.lose(&error, is_reported);
             is_reported = true;
-            if let LinkError::Refused(refusal) = &error {
-                self.shared.state.handle_rejection(refusal);
+            if let LinkError::Rejected(rejection) = &error {
+                self.shared.state.handle_rejection(rejection);
             }
             let limits = &self.shared.limits;
             let pause = backoff(failures, limits.backoff_min, limits.backoff_max);
@@ -279,8 +279,8 @@ impl LaneTask {
         let connected = self.connect_to(&address).await;
         let is_there = match &connected {
             Ok(_) => true,
-            Err(LinkError::Refused(refusal)) => {
-                let store = StoreId::from_slice(&refusal.store_id);
+            Err(LinkError::Rejected(rejection)) => {
+                let store = StoreId::from_slice(&rejection.store_id);
                 store.map(Membership::Member) == Some(self.shared.resolver.membership(self.node))
             }
             Err(_) => false,
@@ -317,18 +317,18 @@ impl LaneTask {
             Membership::Member(store) => store,
             _ => return Err(LinkError::NoAddress),
         };
-        let asked = Instant::now();
+        let requested = Instant::now();
         let introduced = send_handshake(state, client, self.wire_lane(), to, &probed.challenge);
         let (own, response, challenge) = introduced.await?;
-        let round_trip_ns = u64::try_from(asked.elapsed().as_nanos()).unwrap_or(u64::MAX);
-        let identity = match response.answer {
-            Some(hello_response::Answer::Identity(identity)) => identity,
-            Some(hello_response::Answer::Refusal(refusal)) => {
-                return Err(LinkError::Refused(Box::new(refusal)));
+        let round_trip_ns = u64::try_from(requested.elapsed().as_nanos()).unwrap_or(u64::MAX);
+        let identity = match response.reply {
+            Some(hello_response::Reply::Identity(identity)) => identity,
+            Some(hello_response::Reply::Rejection(rejection)) => {
+                return Err(LinkError::Rejected(Box::new(rejection)));
             }
             None => {
-                let reason = RefusalReason::Malformed;
-                return Err(LinkError::Distrusted(state.refusal(reason, "empty response")));
+                let reason = RejectionReason::Malformed;
+                return Err(LinkError::Distrusted(state.rejection(reason, "empty response")));
             }
         };
         let checked = state.check_handshake_response(&identity, &challenge, &**resolver);
@@ -349,8 +349,8 @@ impl LaneTask {
     async fn listen(&self, mut replies: tonic::Streaming<FrameReply>) -> LinkError {
         loop {
             match replies.message().await {
-                Ok(Some(FrameReply { refusal: Some(refusal), .. })) => {
-                    return LinkError::Refused(Box::new(refusal));
+                Ok(Some(FrameReply { rejection: Some(rejection), .. })) => {
+                    return LinkError::Rejected(Box::new(rejection));
                 }
                 Ok(Some(reply)) => {
                     let now = u64::try_from(self.shared.clock.elapsed().as_nanos());

@@ -8,7 +8,7 @@ use std::time::Duration;
 use ledger_proof::NodeKey;
 use ledger_proto::internal::peer_client::PeerClient;
 use ledger_proto::internal::{
-    self, HelloRequest, LookupVaultResponse, PeerIdentity, RefusalReason, hello_response,
+    self, HelloRequest, LookupVaultResponse, PeerIdentity, RejectionReason, hello_response,
 };
 use ledger_shard::{JoinError, Lane, OutMessage, RaftMessage, StoreError};
 use ledger_types::{ClusterId, NodeId, ReplicaId, ShardId, StoreId, VaultRef};
@@ -26,7 +26,7 @@ use crate::membership::record::Voter;
 use crate::membership::*;
 
 /// Timeout for anything that must happen eventually.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The write at which a node crashes, counted from 0.
 #[derive(Clone, Copy, Debug)]
@@ -135,7 +135,7 @@ impl TestSink {
     pub(crate) async fn wait(&self, what: &str, mut condition: impl FnMut(&TestSink) -> bool) {
         let mut changes = self.changes.subscribe();
         let reached = changes.wait_for(|_| condition(self));
-        let reached = tokio::time::timeout(PATIENCE, reached).await;
+        let reached = tokio::time::timeout(WAIT_TIMEOUT, reached).await;
         assert!(matches!(reached, Ok(Ok(_))), "never happened: {what}");
     }
 }
@@ -289,13 +289,13 @@ impl TestNode {
     }
 
     /// Sends a handshake with this identity to the node. Returns the reason if it is rejected.
-    pub(crate) async fn greet(&self, identity: PeerIdentity) -> Option<RefusalReason> {
+    pub(crate) async fn greet(&self, identity: PeerIdentity) -> Option<RejectionReason> {
         let lane = internal::Lane::Data.into();
         let request = HelloRequest { identity: Some(identity), lane, challenge: Vec::new() };
         let response = self.client().await.hello(request).await.expect("answers").into_inner();
-        match response.answer.expect("an answer") {
-            hello_response::Answer::Refusal(refusal) => Some(refusal.reason()),
-            hello_response::Answer::Identity(_) => None,
+        match response.reply.expect("an answer") {
+            hello_response::Reply::Rejection(rejection) => Some(rejection.reason()),
+            hello_response::Reply::Identity(_) => None,
         }
     }
 
@@ -323,7 +323,7 @@ impl TestNode {
     pub(crate) async fn stop_gracefully(&mut self) -> bool {
         let (stop, server) = self.server.take().expect("listens");
         stop.send(()).expect("runs");
-        tokio::time::timeout(PATIENCE, server).await.is_ok()
+        tokio::time::timeout(WAIT_TIMEOUT, server).await.is_ok()
     }
 
     /// Restarts the node with the same rows and port.
@@ -368,8 +368,8 @@ fn listen(state: &Arc<PeerState>, listener: TcpListener) -> (oneshot::Sender<()>
 pub(crate) async fn pair() -> (TestNode, TestNode) {
     let first = TestNode::start(1, 2, MemoryRows::new()).await;
     let second = TestNode::start(2, 2, MemoryRows::new()).await;
-    let founders = vec![first.state.local().founder(), second.state.local().founder()];
-    let promise = GenesisPromise::new(ClusterId([0xcc; 16]), "d".to_owned(), 1, founders);
+    let initial_members = vec![first.state.local().initial_member(), second.state.local().initial_member()];
+    let promise = GenesisPromise::new(ClusterId([0xcc; 16]), "d".to_owned(), 1, initial_members);
     let promise = promise.expect("valid");
     first.state.propose(&promise).expect("writes");
     assert_eq!(second.state.take_promise(&promise).expect("writes"), Ok(()));

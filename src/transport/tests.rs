@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use ledger_proto::internal::{self, Frame, LookupVaultRequest, PeerIdentity, RefusalReason};
+use ledger_proto::internal::{self, Frame, LookupVaultRequest, PeerIdentity, RejectionReason};
 use ledger_shard::{Lane, OutMessage, Outbox};
 use ledger_types::{ClusterId, NodeId, ReplicaId};
 use tokio::net::TcpListener;
 
 use super::test_nodes::{
-    MemoryRows, PATIENCE, TestNode, TestSink, introduction, limits, message, pair,
+    MemoryRows, WAIT_TIMEOUT, TestNode, TestSink, introduction, limits, message, pair,
 };
 use super::*;
 use crate::membership::*;
@@ -69,7 +69,7 @@ async fn frames_are_acknowledged_periodically() {
             second.sink.wait("it arrives", |sink| sink.messages.lock().len() >= arrived).await;
         }
     };
-    tokio::time::timeout(PATIENCE, acknowledged).await.expect("an acknowledgement comes back");
+    tokio::time::timeout(WAIT_TIMEOUT, acknowledged).await.expect("an acknowledgement comes back");
 }
 
 #[tokio::test]
@@ -91,7 +91,7 @@ async fn transport_reconnects_to_restarted_peer() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, arrives).await.expect("messages arrive again");
+    tokio::time::timeout(WAIT_TIMEOUT, arrives).await.expect("messages arrive again");
     assert!(first.state.metrics().snapshot().disconnects >= 1);
 }
 
@@ -99,8 +99,8 @@ async fn transport_reconnects_to_restarted_peer() {
 async fn transport_skips_backoff_when_peer_connects() {
     let (first, mut second) = pair().await;
     let patient = TransportLimits {
-        backoff_min: 10 * PATIENCE,
-        backoff_max: 10 * PATIENCE,
+        backoff_min: 10 * WAIT_TIMEOUT,
+        backoff_max: 10 * WAIT_TIMEOUT,
         ..TransportLimits::default()
     };
     second.stop().await;
@@ -129,7 +129,7 @@ async fn unreachable_peer_is_reported_once_per_lane() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, lost).await.expect("attempts fail");
+    tokio::time::timeout(WAIT_TIMEOUT, lost).await.expect("attempts fail");
     assert_eq!(*first.sink.unreachable.lock(), [NodeId(2)]);
 }
 
@@ -155,15 +155,15 @@ async fn full_data_queue_drops_data_but_not_control_messages() {
 async fn handshake_rejects_node_of_another_cluster() {
     let (_, second) = pair().await;
     let unknown_peer = TestNode::start(3, 1, MemoryRows::new()).await;
-    let founders = vec![unknown_peer.state.local().founder()];
-    let promise = GenesisPromise::new(ClusterId([0xdd; 16]), "d".to_owned(), 1, founders);
+    let initial_members = vec![unknown_peer.state.local().initial_member()];
+    let promise = GenesisPromise::new(ClusterId([0xdd; 16]), "d".to_owned(), 1, initial_members);
     let promise = promise.expect("valid");
     unknown_peer.state.propose(&promise).expect("writes");
     assert_eq!(unknown_peer.state.adopt(&promise).expect("writes"), Ok(()));
     let store = second.state.local().store;
     unknown_peer.resolver.set(NodeId(2), &second.address, Membership::Member(store));
     let introduced = introduction(&second, &unknown_peer.state, |_| ()).await;
-    assert_eq!(second.greet(introduced).await, Some(RefusalReason::OtherCluster));
+    assert_eq!(second.greet(introduced).await, Some(RejectionReason::OtherCluster));
 
     let transport = unknown_peer.transport(&unknown_peer.state, limits());
     transport.send(vec![message(1, Lane::Data, 10)]);
@@ -178,9 +178,9 @@ async fn handshake_rejects_node_of_another_cluster() {
     let first = Frame { sequence: 1, ..first };
     let response = second.client().await.exchange(tokio_stream::once(first)).await;
     let reply = response.expect("opens").into_inner().message().await.expect("answers");
-    let refused = reply.expect("a reply").refusal.expect("a refusal");
-    assert_eq!(refused.reason(), RefusalReason::OtherCluster);
-    assert_eq!(refused.cluster_id, [0xcc; 16]);
+    let rejected = reply.expect("a reply").rejection.expect("a refusal");
+    assert_eq!(rejected.reason(), RejectionReason::OtherCluster);
+    assert_eq!(rejected.cluster_id, [0xcc; 16]);
     assert!(second.sink.messages.lock().is_empty());
     assert_eq!(second.state.metrics().snapshot().messages_in, 0);
 }
@@ -190,27 +190,27 @@ async fn handshake_checks_each_identity_field() {
     let (first, second) = pair().await;
     let own = introduction(&second, &first.state, |_| ()).await;
     assert_eq!(second.greet(own.clone()).await, None);
-    let cases: [(Change, RefusalReason); 6] = [
-        (|identity| identity.protocol_version = 2, RefusalReason::ProtocolVersion),
-        (|identity| identity.store_id = vec![8; 16], RefusalReason::UnknownStore),
-        (|identity| identity.store_id = vec![8; 15], RefusalReason::Malformed),
-        (|identity| identity.node_id = 0, RefusalReason::Malformed),
-        (|identity| identity.cluster_id.clear(), RefusalReason::OtherCluster),
-        (|identity| identity.store_id = vec![2; 16], RefusalReason::Malformed),
+    let cases: [(Change, RejectionReason); 6] = [
+        (|identity| identity.protocol_version = 2, RejectionReason::ProtocolVersion),
+        (|identity| identity.store_id = vec![8; 16], RejectionReason::UnknownStore),
+        (|identity| identity.store_id = vec![8; 15], RejectionReason::Malformed),
+        (|identity| identity.node_id = 0, RejectionReason::Malformed),
+        (|identity| identity.cluster_id.clear(), RejectionReason::OtherCluster),
+        (|identity| identity.store_id = vec![2; 16], RejectionReason::Malformed),
     ];
     for (change, reason) in cases {
         let changed = introduction(&second, &first.state, change).await;
         assert_eq!(second.greet(changed).await, Some(reason));
     }
     second.resolver.set(NodeId(1), &first.address, Membership::Removed(first.state.local().store));
-    assert_eq!(second.greet(own).await, Some(RefusalReason::Removed));
+    assert_eq!(second.greet(own).await, Some(RejectionReason::Removed));
 }
 
 #[tokio::test]
 async fn service_rejects_requests_before_bootstrap() {
     let node = TestNode::start(1, 3, MemoryRows::new()).await;
     let other = TestNode::start(2, 3, MemoryRows::new()).await;
-    assert_eq!(node.greet(other.state.identity()).await, Some(RefusalReason::NotBootstrapped));
+    assert_eq!(node.greet(other.state.identity()).await, Some(RejectionReason::NotBootstrapped));
     let request = LookupVaultRequest { namespace: 1, vault: 1 };
     let status = node.client().await.lookup_vault(request).await.expect_err("refused");
     assert_eq!(status.code(), tonic::Code::Unavailable);
@@ -230,7 +230,7 @@ async fn stream_ends_on_sequence_gap() {
     );
     let mut replies = second.client().await.exchange(frames).await.expect("opens").into_inner();
     let reply = replies.message().await.expect("answers").expect("a reply");
-    assert_eq!(reply.refusal.expect("a refusal").reason(), RefusalReason::Malformed);
+    assert_eq!(reply.rejection.expect("a refusal").reason(), RejectionReason::Malformed);
     assert_eq!(replies.message().await.expect("ends well"), None);
 }
 
@@ -245,7 +245,7 @@ async fn stream_of_unknown_node_is_rejected_until_its_key_is_known() {
     let frames = tokio_stream::once(Frame { sequence: 1, messages, ..opening });
     let mut replies = second.client().await.exchange(frames).await.expect("opens").into_inner();
     let reply = replies.message().await.expect("answers").expect("a reply");
-    assert_eq!(reply.refusal.expect("a refusal").reason(), RefusalReason::Unspecified);
+    assert_eq!(reply.rejection.expect("a refusal").reason(), RejectionReason::Unspecified);
     assert!(second.sink.messages.lock().is_empty());
     assert_eq!(second.state.registry().next_to_look_up(Instant::now()), Some(NodeId(77)));
 
@@ -253,7 +253,7 @@ async fn stream_of_unknown_node_is_rejected_until_its_key_is_known() {
     let genesis = first.state.established().expect("a member").genesis;
     joined.state.join(NodeId(3), genesis).expect("writes");
     let greet = async || second.greet(introduction(&second, &joined.state, |_| ()).await).await;
-    assert_eq!(greet().await, Some(RefusalReason::Unspecified));
+    assert_eq!(greet().await, Some(RejectionReason::Unspecified));
     second.resolver.set(NodeId(3), &joined.address, Membership::Member(joined.state.local().store));
     assert_eq!(greet().await, None);
 }

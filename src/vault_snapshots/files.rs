@@ -358,8 +358,8 @@ mod tests {
     #[test]
     fn aborted_snapshot_leaves_no_files() {
         let bench = bench(|_| 0);
-        let refused = bench.write(1, &|| Err(VaultSnapshotError::Deleted));
-        assert!(matches!(refused, Err(VaultSnapshotError::Deleted)));
+        let rejected = bench.write(1, &|| Err(VaultSnapshotError::Deleted));
+        assert!(matches!(rejected, Err(VaultSnapshotError::Deleted)));
         assert!(bench.names().is_empty());
         let pages = Cell::new(0);
         let go_on = || pages.replace(pages.get() + 1) < 2;
@@ -379,8 +379,8 @@ mod tests {
         let mut bench = bench(|_| 0);
         bench.write(1, &|| Ok(())).unwrap();
         bench.files.reserve = |_| u64::MAX;
-        let refused = bench.write(2, &|| Ok(()));
-        assert!(matches!(refused, Err(VaultSnapshotError::DiskSpace { min: u64::MAX, .. })));
+        let rejected = bench.write(2, &|| Ok(()));
+        assert!(matches!(rejected, Err(VaultSnapshotError::DiskSpace { min: u64::MAX, .. })));
         assert_eq!(bench.names(), pair(1));
         // The disk may fill up while a snapshot is written.
         bench.files.reserve = |_| 0;
@@ -426,8 +426,8 @@ mod tests {
         assert_eq!(bench.files.remove_vaults(&|vault| vault == VAULT).unwrap(), [VAULT]);
         let manifest = VaultSnapshotManifest::of(written.measure());
         let gone = || Err(VaultSnapshotError::Deleted);
-        let refused = bench.files.publish(written, &manifest, &gone);
-        assert!(matches!(refused, Err(VaultSnapshotError::Deleted)), "{refused:?}");
+        let rejected = bench.files.publish(written, &manifest, &gone);
+        assert!(matches!(rejected, Err(VaultSnapshotError::Deleted)), "{rejected:?}");
         assert!(!bench.files.folder(VAULT).exists());
     }
 }

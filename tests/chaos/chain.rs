@@ -36,16 +36,16 @@ impl Chain {
         tip_height: u64,
     ) -> Result<Chain, String> {
         let mut blocks = BTreeMap::new();
-        let mut asked = JoinSet::new();
+        let mut requested = JoinSet::new();
         let mut next = 0;
-        while next <= tip_height || !asked.is_empty() {
-            if next <= tip_height && asked.len() < IN_FLIGHT_MAX {
-                asked.spawn(read_block(replica.clone(), vault, next));
+        while next <= tip_height || !requested.is_empty() {
+            if next <= tip_height && requested.len() < IN_FLIGHT_MAX {
+                requested.spawn(read_block(replica.clone(), vault, next));
                 next += 1;
                 continue;
             }
             let (header, transactions) =
-                asked.join_next().await.expect("some are asked").unwrap()?;
+                requested.join_next().await.expect("some are asked").unwrap()?;
             blocks.insert(header.height, (header, transactions));
         }
         Ok(Chain { blocks: blocks.into_values().collect() })
@@ -109,10 +109,10 @@ async fn read_block(
         height,
     };
     let mut reads = ReadServiceClient::new(replica.channel()).max_decoding_message_size(64 << 20);
-    let answer = tokio::time::timeout(RESPONSE_MAX, reads.get_block(request)).await;
-    let answer = answer.map_err(|_| failed("timed out".to_owned()))?;
-    let answer = answer.map_err(|status| failed(status.to_string()))?;
-    let found = answer.into_inner().block.ok_or_else(|| failed("block not found".to_owned()))?;
+    let reply = tokio::time::timeout(RESPONSE_MAX, reads.get_block(request)).await;
+    let reply = reply.map_err(|_| failed("timed out".to_owned()))?;
+    let reply = reply.map_err(|status| failed(status.to_string()))?;
+    let found = reply.into_inner().block.ok_or_else(|| failed("block not found".to_owned()))?;
     let header = found.header.as_ref().and_then(|header| block::header(header).ok());
     let header = header.ok_or_else(|| failed("a malformed header".to_owned()))?;
     if (header.vault, header.height) != (vault, height) {

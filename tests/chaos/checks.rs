@@ -97,8 +97,8 @@ async fn check_entities(recorder: &Recorder, copies: &Copies) -> u64 {
     for (&vault, (_, replicas)) in copies {
         let mut expected = None;
         for replica in replicas {
-            let answer = tokio::time::timeout(RESPONSE_MAX, replica.entities(vault, "")).await;
-            let held = match answer.map(|answer| answer.map_err(|error| error.to_string())) {
+            let reply = tokio::time::timeout(RESPONSE_MAX, replica.entities(vault, "")).await;
+            let held = match reply.map(|reply| reply.map_err(|error| error.to_string())) {
                 Ok(Ok(held)) => held,
                 failed => {
                     recorder.violation(format!("entities of {vault} at {replica}: {failed:?}"));

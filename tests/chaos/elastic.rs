@@ -114,7 +114,7 @@ impl Elasticity {
             }
             Kind::Leave => {
                 nodes.nodes[place].is_leaving = true;
-                self.ask(place, Wish::Decommission).await;
+                self.query(place, Wish::Decommission).await;
             }
             Kind::Lose => match nodes.wait_ready().await {
                 Ok(()) => {
@@ -129,7 +129,7 @@ impl Elasticity {
             },
             Kind::Drain => {
                 self.drained.insert(place);
-                self.ask(place, Wish::Drain).await;
+                self.query(place, Wish::Drain).await;
             }
             _ => {
                 let client = self.client.with_deadline(LONG_CALL_MAX);
@@ -140,14 +140,14 @@ impl Elasticity {
     }
 
     pub(crate) async fn take_back(&mut self, place: usize) {
-        if self.ask(place, Wish::TakeBack).await {
+        if self.query(place, Wish::TakeBack).await {
             self.drained.remove(&place);
         }
     }
 
     /// Sends an operator request for a node. Returns whether it was accepted.
-    async fn ask(&self, place: usize, wish: Wish) -> bool {
-        let asked = async {
+    async fn query(&self, place: usize, wish: Wish) -> bool {
+        let requested = async {
             let listed = self.client.list_nodes(false).await.map_err(|error| error.to_string())?;
             let node = member(&listed.nodes, place).ok_or("node is not a member")?;
             let node = [NodeId(node.node_id)];
@@ -158,11 +158,11 @@ impl Elasticity {
             };
             plan.map_err(|error| error.to_string())
         };
-        let refusal: Option<String> = asked.await.err();
-        if let Some(refusal) = &refusal {
-            self.recorder.note(&format!("{wish:?} of node {place}: {refusal}"));
+        let rejection: Option<String> = requested.await.err();
+        if let Some(rejection) = &rejection {
+            self.recorder.note(&format!("{wish:?} of node {place}: {rejection}"));
         }
-        refusal.is_none()
+        rejection.is_none()
     }
 
     /// Waits for all changes to finish, stops the planner, and returns the replicas of each vault. The planner resumes
@@ -249,7 +249,7 @@ impl Elasticity {
             let is_staying =
                 |node: &v1::OperatedNode| node.membership() != v1::NodeMembership::Decommissioning;
             if member.is_some_and(is_staying) {
-                self.ask(place, Wish::Decommission).await;
+                self.query(place, Wish::Decommission).await;
             }
             let left = member.map(|node| (node.membership(), node.replicas, node.replicas_leaving));
             return Err(format!("node {place} has not left, with its replicas: {left:?}"));

@@ -295,7 +295,7 @@ fn flow(kind: Kind, victim: usize, from: usize, to: usize, shape: Shape) -> Opti
         Kind::Deafen => meets(to == victim, Flow::Stall),
         Kind::Bridge => meets(!touches, Flow::Stall),
         Kind::Flap => Some(Flow::Pass),
-        Kind::Refuse => meets(touches, Flow::Refuse),
+        Kind::Reject => meets(touches, Flow::Reject),
         Kind::HalfOpen => meets(touches, Flow::Lose),
         Kind::SlowLinks => Some(Flow::Slow(Shape { bytes_per_second: 0, ..shape })),
         Kind::NarrowLinks => {

@@ -28,7 +28,7 @@ pub(crate) enum Flow {
     /// Bytes are dropped while the connection stays up (half-open). The connection closes when the direction reopens.
     Lose,
     /// Existing connections are closed, and new ones are refused.
-    Refuse,
+    Reject,
 }
 
 /// Delay and bandwidth of a slow direction.
@@ -82,8 +82,8 @@ async fn accept(listener: TcpListener, target: SocketAddr, flows: Flows) {
         tokio::select! {
             accepted = listener.accept() => {
                 let Ok((stream, _)) = accepted else { continue };
-                let refused = [&flows.there, &flows.back].iter().any(|f| *f.borrow() == Flow::Refuse);
-                if !refused {
+                let rejected = [&flows.there, &flows.back].iter().any(|f| *f.borrow() == Flow::Reject);
+                if !rejected {
                     connections.spawn(carry(stream, target, flows.clone()));
                 }
             }
@@ -107,12 +107,12 @@ async fn carry(near: TcpStream, target: SocketAddr, flows: Flows) {
 /// Copies one direction until an end closes or the direction refuses connections.
 async fn pump(from: OwnedReadHalf, to: OwnedWriteHalf, flow: watch::Receiver<Flow>) {
     let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
-    let mut refusing = flow.clone();
+    let mut rejecting = flow.clone();
     let carried =
         async { tokio::join!(take(from, sender, flow.clone()), deliver(receiver, to, flow)) };
     tokio::select! {
         _ = carried => {}
-        _ = refusing.wait_for(|flow| *flow == Flow::Refuse) => {}
+        _ = rejecting.wait_for(|flow| *flow == Flow::Reject) => {}
     }
 }
 
@@ -267,7 +267,7 @@ mod tests {
     #[tokio::test]
     async fn link_rejection_closes_existing_and_new_connections() {
         let mut pair = Pair::open().await;
-        pair.there.send_replace(Flow::Refuse);
+        pair.there.send_replace(Flow::Reject);
         assert_eq!(pair.arrives(SOON).await.unwrap(), b"");
         let mut again = TcpStream::connect(pair.link.address()).await.unwrap();
         assert_eq!(again.read(&mut [0; 1]).await.unwrap_or(0), 0, "closed at once");

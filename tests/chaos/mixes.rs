@@ -24,7 +24,7 @@ pub(crate) enum Kind {
     /// One node is disconnected and reconnected several times.
     Flap,
     /// One node's connections break, and new ones are refused.
-    Refuse,
+    Reject,
     /// One node's connections stay up but lose all data.
     HalfOpen,
     /// All messages are delayed.
@@ -116,7 +116,7 @@ pub(crate) const MIXES: &[Mix] = &[
             (Kind::Deafen, 2),
             (Kind::Bridge, 2),
             (Kind::Flap, 1),
-            (Kind::Refuse, 1),
+            (Kind::Reject, 1),
             (Kind::HalfOpen, 2),
         ],
         overlaps: false,
@@ -178,7 +178,7 @@ pub(crate) const MIXES: &[Mix] = &[
             (Kind::Deafen, 2),
             (Kind::Bridge, 2),
             (Kind::Flap, 1),
-            (Kind::Refuse, 1),
+            (Kind::Reject, 1),
             (Kind::HalfOpen, 1),
             (Kind::SlowLinks, 2),
             (Kind::NarrowLinks, 1),

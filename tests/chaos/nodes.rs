@@ -78,7 +78,7 @@ pub(crate) struct Node {
     /// The node was decommissioned and is expected to exit.
     pub(crate) is_leaving: bool,
     /// Length of the node's log file before its process was started.
-    said_before: u64,
+    earlier_output: u64,
     points: BTreeMap<String, String>,
     points_file: PathBuf,
 }
@@ -94,7 +94,7 @@ pub(crate) struct Nodes {
 }
 
 /// Length of a server's log file.
-fn said(server: &Server) -> u64 {
+fn output(server: &Server) -> u64 {
     std::fs::metadata(&server.spec().log_file).map_or(0, |file| file.len())
 }
 
@@ -108,7 +108,7 @@ impl Nodes {
         let mut specs = process::plan(binary, folder.path(), places).unwrap();
         let everybody = specs[0].peers.clone();
         for spec in &mut specs {
-            spec.founders = NODES;
+            spec.initial_members = NODES;
             spec.peers.truncate(NODES);
             if is_elastic {
                 let settings = ELASTIC_SETTINGS.map(|(name, value)| (name.into(), value.into()));
@@ -157,8 +157,8 @@ impl Nodes {
                 true => (Server::start(spec).unwrap(), Health::Running),
                 false => (Server::planned(spec), Health::Absent),
             };
-            let (is_leaving, said_before, points) = (false, 0, BTreeMap::new());
-            nodes.push(Node { server, health, is_leaving, said_before, points, points_file });
+            let (is_leaving, earlier_output, points) = (false, 0, BTreeMap::new());
+            nodes.push(Node { server, health, is_leaving, earlier_output, points, points_file });
         }
         let mut nodes = Nodes { nodes, network, disks, folder, _slot: slot };
         nodes.wait_ready().await.unwrap();
@@ -237,7 +237,7 @@ impl Nodes {
         node.health = Health::Down;
         let status = node.server.stop().await.map_err(|error| error.to_string())?;
         // Until the process installs its signal handler, SIGTERM kills it immediately; it has nothing to shut down yet.
-        let has_begun = said(&node.server) > node.said_before;
+        let has_begun = output(&node.server) > node.earlier_output;
         let is_early = !has_begun && status.signal() == Some(Signal::TERM.as_raw());
         if status.success() || is_early {
             return Ok(());
@@ -252,7 +252,7 @@ impl Nodes {
             matches!(node.health, Health::Down | Health::Absent),
             "node {number} is already running"
         );
-        node.said_before = said(&node.server);
+        node.earlier_output = output(&node.server);
         node.server.resume().unwrap();
         node.health = Health::Running;
     }
@@ -404,8 +404,8 @@ impl Nodes {
     pub(crate) async fn leader(&self, client: &Client, shard: u64) -> Option<usize> {
         let addresses = self.addresses();
         for number in self.in_health(Health::Running) {
-            let asked = client.with_deadline(POINTS_MAX / 20).status_of(&addresses[number]).await;
-            let Ok(status) = asked else { continue };
+            let requested = client.with_deadline(POINTS_MAX / 20).status_of(&addresses[number]).await;
+            let Ok(status) = requested else { continue };
             let mut shards = status.system.into_iter().chain(status.groups);
             let reported = shards.find(|status| status.group == shard);
             let Some(leader) = reported.map(|shard| shard.leader_address) else { continue };

@@ -17,7 +17,7 @@ pub(crate) type Span = (u64, u64);
 
 /// A completed vault move.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct HandOver {
+pub(crate) struct VaultMove {
     /// Time span of the move's last attempt, from request to response.
     pub(crate) span: Span,
     /// The time from its record in `_system` to its completion, which excludes the preceding dry run.
@@ -31,7 +31,7 @@ pub(crate) struct HandOver {
 pub(crate) struct Measured {
     /// The writes of each writer, in order and without overlap.
     writes: Mutex<Vec<Vec<Span>>>,
-    hand_overs: Mutex<Vec<HandOver>>,
+    vault_moves: Mutex<Vec<VaultMove>>,
 }
 
 impl Measured {
@@ -43,12 +43,12 @@ impl Measured {
         writes[writer].push(span);
     }
 
-    pub(crate) fn hand_over(&self, hand_over: HandOver) {
-        self.hand_overs.lock().push(hand_over);
+    pub(crate) fn vault_move(&self, vault_move: VaultMove) {
+        self.vault_moves.lock().push(vault_move);
     }
 
-    pub(crate) fn hand_overs(&self) -> usize {
-        self.hand_overs.lock().len()
+    pub(crate) fn vault_moves(&self) -> usize {
+        self.vault_moves.lock().len()
     }
 }
 
@@ -96,7 +96,7 @@ impl Figures {
         figures
             .writes
             .extend(writes.iter().flatten().map(|(begun_ns, ended_ns)| ended_ns - begun_ns));
-        for HandOver { span, recorded, is_disturbed } in measured.hand_overs.lock().iter() {
+        for VaultMove { span, recorded, is_disturbed } in measured.vault_moves.lock().iter() {
             let waits = writes.iter().map(|writes| longest_wait(writes, span.0, span.1));
             let pause = waits.max().unwrap_or(0);
             if *is_disturbed {
@@ -110,7 +110,7 @@ impl Figures {
         figures
     }
 
-    fn hand_overs(&self) -> usize {
+    fn vault_moves(&self) -> usize {
         self.pauses.len() + self.disturbed_pauses.len()
     }
 }
@@ -163,7 +163,7 @@ impl Progress {
     }
 
     fn show_now(&self, figures: &Figures) {
-        let (done, faults, time) = (figures.hand_overs(), figures.faults, self.begun.elapsed());
+        let (done, faults, time) = (figures.vault_moves(), figures.faults, self.begun.elapsed());
         let wanted = self.wanted;
         show(format_args!(
             "{done} of {wanted} vault moves after {time:.0?}, {faults} faults\n{figures}"
@@ -200,10 +200,10 @@ mod tests {
             measured.write(writer, span);
         }
         for (span, is_disturbed) in [((5, 9), false), ((31, 39), true)] {
-            measured.hand_over(HandOver { span, recorded: Duration::from_nanos(3), is_disturbed });
+            measured.vault_move(VaultMove { span, recorded: Duration::from_nanos(3), is_disturbed });
         }
         let figures = Figures::default().with(&measured, 2).with(&measured, 1);
-        assert_eq!((figures.hand_overs(), figures.faults, figures.writes.len()), (4, 3, 8));
+        assert_eq!((figures.vault_moves(), figures.faults, figures.writes.len()), (4, 3, 8));
         assert_eq!((figures.pauses, figures.disturbed_pauses), (vec![30, 30], vec![5, 5]));
         assert_eq!((figures.requests, figures.records), (vec![4, 4], vec![3, 3]));
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use ledger_history::record::{Answer, Call, Operation, Outcome, SeenBlock};
+use ledger_history::record::{Reply, Call, Operation, Outcome, SeenBlock};
 use ledger_proof::BlockHeader;
 use ledger_types::VaultRef;
 use parking_lot::Mutex;
@@ -63,9 +63,9 @@ impl Recorder {
             Call::Read => "read",
         };
         let outcome = match &operation.outcome {
-            Outcome::Done { answer: Answer::Written { .. }, .. } => "written",
-            Outcome::Done { answer: Answer::ConditionFailed, .. } => "condition failed",
-            Outcome::Done { answer: Answer::Value(_), .. } => "value read",
+            Outcome::Done { reply: Reply::Written { .. }, .. } => "written",
+            Outcome::Done { reply: Reply::ConditionFailed, .. } => "condition failed",
+            Outcome::Done { reply: Reply::Value(_), .. } => "value read",
             Outcome::Failed => "failed",
             Outcome::Unknown => "unknown",
         };

@@ -8,7 +8,7 @@ use std::io::{BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ledger_history::record::{Answer, Call, Operation, Outcome, SeenBlock};
+use ledger_history::record::{Reply, Call, Operation, Outcome, SeenBlock};
 use serde_json::{Value, json};
 
 use super::mixes::Kind;
@@ -126,12 +126,12 @@ fn operation_json(operation: &Operation) -> Value {
         Call::Read => json!("read"),
     };
     let outcome = match &operation.outcome {
-        Outcome::Done { returned_ns, answer } => match answer {
-            Answer::Written { height } => json!({ "returned_ns": returned_ns, "height": height }),
-            Answer::ConditionFailed => {
+        Outcome::Done { returned_ns, reply } => match reply {
+            Reply::Written { height } => json!({ "returned_ns": returned_ns, "height": height }),
+            Reply::ConditionFailed => {
                 json!({ "returned_ns": returned_ns, "condition_failed": true })
             }
-            Answer::Value(value) => {
+            Reply::Value(value) => {
                 let value = value.as_ref().map(|value| text(value));
                 json!({ "returned_ns": returned_ns, "value": value })
             }
@@ -172,7 +172,7 @@ mod tests {
             invoked_ns: 5,
             outcome,
         };
-        let done = |answer| Outcome::Done { returned_ns: 9, answer };
+        let done = |reply| Outcome::Done { returned_ns: 9, reply };
         let (block_hash, state_root) = (Digest([1; 32]), Digest([2; 32]));
         let witness = "watcher".to_owned();
         let report = Report {
@@ -187,8 +187,8 @@ mod tests {
                 counts: BTreeMap::new(),
                 violations: vec!["lost write".to_owned()],
                 operations: vec![
-                    operation(Call::Set(b"v".to_vec()), done(Answer::Written { height: 6 })),
-                    operation(Call::Read, done(Answer::Value(None))),
+                    operation(Call::Set(b"v".to_vec()), done(Reply::Written { height: 6 })),
+                    operation(Call::Read, done(Reply::Value(None))),
                     operation(Call::Delete, Outcome::Unknown),
                 ],
                 blocks: vec![SeenBlock { witness, vault, height: 6, block_hash, state_root }],

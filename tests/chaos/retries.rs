@@ -57,7 +57,7 @@ pub(crate) fn retried_over(steps_ns: &[u64], operations: &[Operation]) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use ledger_history::record::Answer;
+    use ledger_history::record::Reply;
     use ledger_types::VaultRef;
 
     use super::*;
@@ -65,8 +65,8 @@ mod tests {
     #[test]
     fn retried_over_counts_only_writes_retried_after_a_step() {
         let operation = |call, from_ms: u64, to_ms: u64| {
-            let answer = Answer::Written { height: 1 };
-            let outcome = Outcome::Done { returned_ns: to_ms * 1_000_000, answer };
+            let reply = Reply::Written { height: 1 };
+            let outcome = Outcome::Done { returned_ns: to_ms * 1_000_000, reply };
             let (client, vault, key) = (1, VaultRef::new(7, 1), "key".to_owned());
             Operation { client, vault, key, call, invoked_ns: from_ms * 1_000_000, outcome }
         };

@@ -90,6 +90,6 @@ async fn a_stale_read_is_noticed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make test-all"]
-async fn a_leader_that_asks_nobody_before_it_reads_is_noticed() {
+async fn a_leader_that_requests_nobody_before_it_reads_is_noticed() {
     assert_noticed(NO_BARRIER, &PAUSES, STALE).await;
 }

@@ -16,7 +16,7 @@ use super::recorder::Recorder;
 
 /// Maximum estimated write pause that a move may have, in milliseconds. It is generous because test machines are slow.
 pub(crate) const PAUSE_MAX_MS: u32 = 10_000;
-const VAULTS_AT_ONCE: usize = 64;
+const VAULTS_PER_BATCH: usize = 64;
 /// No shard is split once there are this many.
 const SHARDS_MAX: usize = 8;
 const CHANGE_MAX: Duration = Duration::from_secs(60);
@@ -58,7 +58,7 @@ async fn split(client: &Client, random: &mut StdRng) -> Result<String, String> {
     let target = client.create_sibling_shard(source).await.map_err(text)??;
     let vaults = client.shard_vaults(source).await.map_err(text)?;
     let half: Vec<VaultRef> = vaults.into_iter().skip(1).step_by(2).collect();
-    hand_over(client, &half, target).await?;
+    vault_move(client, &half, target).await?;
     Ok(format!("moved {} vaults from shard {source} to shard {target}", half.len()))
 }
 
@@ -66,9 +66,9 @@ async fn split(client: &Client, random: &mut StdRng) -> Result<String, String> {
 async fn merge(client: &Client, random: &mut StdRng) -> Result<String, String> {
     let (source, target) = siblings(&data_shards(client).await?, random)?;
     let vaults = client.shard_vaults(source).await.map_err(text)?;
-    hand_over(client, &vaults, target).await?;
+    vault_move(client, &vaults, target).await?;
     match client.remove_shard(source).await.map_err(text)? {
-        Some(obstacle) => Err(obstacle),
+        Some(blocker) => Err(blocker),
         None => Ok(format!("merged shard {source} into shard {target}")),
     }
 }
@@ -78,16 +78,16 @@ async fn shuffle(client: &Client, random: &mut StdRng) -> Result<String, String>
     let (source, target) = siblings(&data_shards(client).await?, random)?;
     let mut vaults = client.shard_vaults(source).await.map_err(text)?;
     vaults.retain(|_| random.random());
-    hand_over(client, &vaults, target).await?;
+    vault_move(client, &vaults, target).await?;
     Ok(format!("moved {} vaults from shard {source} to shard {target}", vaults.len()))
 }
 
-async fn hand_over(client: &Client, vaults: &[VaultRef], target: ShardId) -> Result<(), String> {
-    for group in vaults.chunks(VAULTS_AT_ONCE) {
+async fn vault_move(client: &Client, vaults: &[VaultRef], target: ShardId) -> Result<(), String> {
+    for group in vaults.chunks(VAULTS_PER_BATCH) {
         let moved = client.move_vaults(group, target, false, Some(PAUSE_MAX_MS)).await;
         let moved = moved.map_err(text)?;
-        if let Some(obstacle) = moved.obstacle {
-            return Err(obstacle);
+        if let Some(blocker) = moved.blocker {
+            return Err(blocker);
         }
         // The replica set of one of the shards changed concurrently.
         if let Some(step) = moved.steps.first() {

@@ -86,8 +86,8 @@ async fn watch_tips(recorder: Arc<Recorder>, replica: Replica, vaults: Vec<Vault
     let witness = format!("tip at {replica}");
     while !recorder.is_stopped() {
         for &vault in &vaults {
-            let asked = tokio::time::timeout(TIP_EVERY * 10, replica.tip(vault)).await;
-            let Ok(Ok(tip)) = asked else { continue };
+            let requested = tokio::time::timeout(TIP_EVERY * 10, replica.tip(vault)).await;
+            let Ok(Ok(tip)) = requested else { continue };
             recorder.count("tips seen");
             recorder.block(SeenBlock {
                 witness: witness.clone(),
@@ -156,18 +156,18 @@ impl Verifier {
             let vault = self.load.vaults[self.random.random_range(0..self.load.vaults.len())];
             let key = self.load.key(&mut self.random);
             let invoked_ns = recorder.now_ns();
-            let answer = self.client.verified_get(vault, &[StateKey::entity(&key)], options).await;
-            let answer = match answer {
-                Ok(answer) => {
-                    self.take(vault, &answer);
-                    Ok(answer.into_single_value())
+            let reply = self.client.verified_get(vault, &[StateKey::entity(&key)], options).await;
+            let reply = match reply {
+                Ok(reply) => {
+                    self.take(vault, &reply);
+                    Ok(reply.into_single_value())
                 }
                 Err(error) => {
                     self.check(vault, &error);
                     Err(error.to_string())
                 }
             };
-            let outcome = self.load.read_outcome(answer);
+            let outcome = self.load.read_outcome(reply);
             let call = Call::Read;
             recorder.operation(Operation {
                 client: VERIFIER,
@@ -181,22 +181,22 @@ impl Verifier {
         }
     }
 
-    fn take(&self, vault: VaultRef, answer: &VerifiedGet) {
+    fn take(&self, vault: VaultRef, reply: &VerifiedGet) {
         let recorder = &self.load.recorder;
         recorder.count("proofs verified");
-        recorder.header("verifier", vault, &answer.proved.block.header);
+        recorder.header("verifier", vault, &reply.proved.block.header);
     }
 
     fn check(&self, vault: VaultRef, error: &ClientError) {
         let recorder = &self.load.recorder;
         recorder.count("verified reads failed");
         match error {
-            ClientError::Verification(refused) if self.is_wrong_time(refused) => {
+            ClientError::Verification(rejected) if self.is_wrong_time(rejected) => {
                 recorder.count("checkpoints rejected for clock skew");
             }
-            ClientError::Verification(refused) => {
+            ClientError::Verification(rejected) => {
                 recorder
-                    .violation(format!("a proof of vault {vault} failed verification: {refused}"));
+                    .violation(format!("a proof of vault {vault} failed verification: {rejected}"));
             }
             ClientError::VaultAbsent(_)
             | ClientError::Malformed(_)
@@ -208,10 +208,10 @@ impl Verifier {
     }
 
     /// True if injected clock skew can explain the verification error.
-    fn is_wrong_time(&self, refused: &VerificationError) -> bool {
+    fn is_wrong_time(&self, rejected: &VerificationError) -> bool {
         let by_time = matches!(
-            refused,
-            VerificationError::Refused(VerifyError::Count(
+            rejected,
+            VerificationError::Rejected(VerifyError::Count(
                 CountError::TooFew { .. } | CountError::BundleExpired { .. }
             ))
         );

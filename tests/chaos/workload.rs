@@ -9,7 +9,7 @@ use std::time::Duration;
 use ledger_client::{
     Client, ClientConfig, ClientError, Consistency, RejectionCode, RetryPolicy, WriteAck,
 };
-use ledger_history::record::{Answer, Call, Operation, Outcome};
+use ledger_history::record::{Reply, Call, Operation, Outcome};
 use ledger_proto::v1;
 use ledger_proto::v1::read_service_client::ReadServiceClient;
 use ledger_types::{Condition, Operation as Change, VaultRef};
@@ -90,14 +90,14 @@ impl Load {
         let sdk = sdk_client(&self.addresses, "last-reader").with_deadline(LAST_READ_MAX);
         for (vault, key) in used {
             let invoked_ns = self.recorder.now_ns();
-            let answer = sdk.read(vault, &key, Consistency::Linearizable).await;
-            let answer = answer.map(|answer| answer.value).map_err(|error| error.to_string());
-            if let Err(error) = &answer {
+            let reply = sdk.read(vault, &key, Consistency::Linearizable).await;
+            let reply = reply.map(|reply| reply.value).map_err(|error| error.to_string());
+            if let Err(error) = &reply {
                 // One failure is enough, and the other reads would only time out as well.
                 self.recorder.violation(format!("after the faults {key} of {vault}: {error}"));
                 return;
             }
-            let outcome = self.read_outcome(answer);
+            let outcome = self.read_outcome(reply);
             let call = Call::Read;
             let client = client_number;
             let operation = Operation { client, vault, key, call, invoked_ns, outcome };
@@ -105,10 +105,10 @@ impl Load {
         }
     }
 
-    pub(crate) fn read_outcome(&self, answer: Result<Option<Vec<u8>>, String>) -> Outcome {
-        match answer {
+    pub(crate) fn read_outcome(&self, reply: Result<Option<Vec<u8>>, String>) -> Outcome {
+        match reply {
             Ok(value) => {
-                Outcome::Done { returned_ns: self.recorder.now_ns(), answer: Answer::Value(value) }
+                Outcome::Done { returned_ns: self.recorder.now_ns(), reply: Reply::Value(value) }
             }
             Err(_) => Outcome::Failed,
         }
@@ -192,17 +192,17 @@ impl LoadClient {
     /// A linearizable read: with the SDK, or through a random node, which forwards it if it does not lead.
     async fn read(&mut self, key: &str) -> Outcome {
         let through_sdk: bool = self.random.random();
-        let answer = if through_sdk {
-            let answer = self.sdk.read(self.vault, key, Consistency::Linearizable).await;
-            answer.map(|answer| answer.value).map_err(|error| error.to_string())
+        let reply = if through_sdk {
+            let reply = self.sdk.read(self.vault, key, Consistency::Linearizable).await;
+            reply.map(|reply| reply.value).map_err(|error| error.to_string())
         } else {
             let node = self.random.random_range(0..self.nodes.len());
             read_through(self.nodes[node].clone(), self.vault, key).await
         };
-        if let Ok(Some(value)) = &answer {
+        if let Ok(Some(value)) = &reply {
             self.load.saw(self.vault, key, value);
         }
-        self.load.read_outcome(answer)
+        self.load.read_outcome(reply)
     }
 
     async fn write(&mut self, key: &str, call: &Call) -> Outcome {
@@ -216,13 +216,13 @@ impl LoadClient {
     /// The outcome of a write. It counts as failed only if the SDK is certain.
     fn write_outcome(&self, result: Result<WriteAck, ClientError>) -> Outcome {
         let recorder = &self.load.recorder;
-        let done = |answer| Outcome::Done { returned_ns: recorder.now_ns(), answer };
+        let done = |reply| Outcome::Done { returned_ns: recorder.now_ns(), reply };
         match result {
-            Ok(receipt) => done(Answer::Written { height: receipt.height }),
+            Ok(receipt) => done(Reply::Written { height: receipt.height }),
             Err(ClientError::Rejected(rejection)) => match rejection.code {
                 RejectionCode::KeyExists
                 | RejectionCode::KeyNotFound
-                | RejectionCode::ValueMismatch => done(Answer::ConditionFailed),
+                | RejectionCode::ValueMismatch => done(Reply::ConditionFailed),
                 code => {
                     recorder.violation(format!("a write was rejected with {code:?}: {rejection}"));
                     Outcome::Unknown
@@ -282,7 +282,7 @@ async fn read_through(
     };
     let mut reads = ReadServiceClient::new(node);
     match tokio::time::timeout(ATTEMPT_MAX, reads.read(request)).await {
-        Ok(Ok(answer)) => Ok(answer.into_inner().value),
+        Ok(Ok(reply)) => Ok(reply.into_inner().value),
         Ok(Err(status)) => Err(status.to_string()),
         Err(_) => Err("timed out".to_owned()),
     }

@@ -24,7 +24,7 @@ fn certificates(folder: &Path, name: &str) -> String {
     let tool = Tool::offline(folder);
     let made = tool.json(&format!("certs dev {name}"));
     assert_eq!(made["node"], format!("{name}/node"));
-    tool.refuses(&format!("certs dev {name}"), 1, &["exists"]);
+    tool.rejects(&format!("certs dev {name}"), 1, &["exists"]);
     folder.join(name).display().to_string()
 }
 
@@ -50,8 +50,8 @@ fn protected_methods() -> Vec<(MethodDescriptor, &'static method::Rpc)> {
     with_row.filter(|(_, rpc)| rpc.permission != Permission::Anyone).collect()
 }
 
-pub(super) async fn refusal(line: &Line, rpc: &method::Rpc, body: Vec<u8>) -> Status {
-    match line.call(rpc.path, frame(&body), &[], rpc.has_answer_stream).await {
+pub(super) async fn rejection(line: &Line, rpc: &method::Rpc, body: Vec<u8>) -> Status {
+    match line.call(rpc.path, frame(&body), &[], rpc.has_response_stream).await {
         Ok(ServerResponse::Status(status)) => status,
         _ => panic!("{} was not rejected", rpc.path),
     }
@@ -71,7 +71,7 @@ async fn assert_other_vaults_are_denied(line: &Line, other: VaultRef) {
             inner.set_field_by_name("id", Value::I64(id.cast_signed()));
             message.set_field(&field, Value::Message(inner));
         }
-        let status = refusal(line, rpc, message.encode_to_vec()).await;
+        let status = rejection(line, rpc, message.encode_to_vec()).await;
         assert_eq!(why(&status), not_permitted(), "{}: {status:?}", rpc.path);
         checked += 1;
     }
@@ -88,7 +88,7 @@ async fn assert_peer_methods_need_credentials(line: &Line) {
     let protected: Vec<_> = method::ALL.iter().filter(is_protected).collect();
     assert!(protected.len() > 10, "{}", protected.len());
     for rpc in protected {
-        let status = refusal(line, rpc, Vec::new()).await;
+        let status = rejection(line, rpc, Vec::new()).await;
         assert_eq!(why(&status), not_permitted(), "{}: {status:?}", rpc.path);
     }
 }
@@ -112,16 +112,16 @@ async fn authorization_enforces_grants() {
 
     assert_eq!(tool.json("access whoami")["identity"], "plaintext");
     assert_eq!(tool.json("access whoami --tls certs/admin")["identity"], "cert:admin");
-    tool.refuses("access enable", 1, &["would lock out"]);
-    tool.says("access grant admin cert:admin");
-    tool.says("access grant writer cert:writer -n acme -v 1");
+    tool.rejects("access enable", 1, &["would lock out"]);
+    tool.reports("access grant admin cert:admin");
+    tool.reports("access grant writer cert:writer -n acme -v 1");
     let writer = tool.json("access whoami --tls certs/writer");
     assert_eq!(writer["grants"][0]["on"], format!("{own}"), "{writer}");
-    tool.says("access remove cert:writer -n acme -v 1");
-    tool.says(&format!("access grant writer plaintext -n acme -v {}", own.vault));
-    tool.refuses("access enable", 1, &["would lock out"]);
-    tool.says("access enable --tls certs/admin");
-    tool.refuses(
+    tool.reports("access remove cert:writer -n acme -v 1");
+    tool.reports(&format!("access grant writer plaintext -n acme -v {}", own.vault));
+    tool.rejects("access enable", 1, &["would lock out"]);
+    tool.reports("access enable --tls certs/admin");
+    tool.rejects(
         "access remove cert:admin --tls certs/admin",
         1,
         &["permanent cluster-wide admin"],
@@ -131,8 +131,8 @@ async fn authorization_enforces_grants() {
     for server in &cluster.servers {
         let line = Line::open(&server.address()).await;
         let list = method::LIST_GRANTS.rpc();
-        let closed = async || match why(&refusal(&line, &list, Vec::new()).await) {
-            refused if refused == not_permitted() => Ok(()),
+        let closed = async || match why(&rejection(&line, &list, Vec::new()).await) {
+            rejected if rejected == not_permitted() => Ok(()),
             other => Err(other),
         };
         eventually("the node enforces authorization", closed).await;
@@ -155,7 +155,7 @@ async fn authorization_enforces_grants() {
     })
     .await;
     let line = Line::open(&cluster.servers[2].address()).await;
-    assert_eq!(why(&refusal(&line, &method::LIST_GRANTS.rpc(), Vec::new()).await), not_permitted());
+    assert_eq!(why(&rejection(&line, &method::LIST_GRANTS.rpc(), Vec::new()).await), not_permitted());
     for number in [0, 1] {
         cluster.servers[number].resume().unwrap();
     }
@@ -165,7 +165,7 @@ async fn authorization_enforces_grants() {
     let data = cluster.servers[1].spec().data_dir.display().to_string();
     let local = Tool::offline(folder.path());
     assert_eq!(local.json(&format!("access whoami --data-dir {data}"))["identity"], "local");
-    local.says(&format!("access disable --data-dir {data}"));
+    local.reports(&format!("access disable --data-dir {data}"));
     let open = async || tool.tries("access list");
     eventually("authorization is disabled again", open).await;
 }
@@ -201,11 +201,11 @@ async fn restarted_node_rejects_clients_until_it_learns_the_access_mode() {
     cluster.close().await;
     (0..2).for_each(|number| cluster.servers[number].kill());
     cluster.servers[2].resume().unwrap();
-    let refused = async || match cluster.node(2).status().await {
+    let rejected = async || match cluster.node(2).status().await {
         Err(status) if status.contains("authorization state is not loaded") => Ok(()),
         other => Err(format!("{other:?}")),
     };
-    eventually("the node does not trust its stale metadata", refused).await;
+    eventually("the node does not trust its stale metadata", rejected).await;
     (0..2).for_each(|number| cluster.servers[number].resume().unwrap());
     cluster.assert_ready().await;
     assert!(cluster.metric(2, "ledger_authorization_enabled").await > 0.0);
@@ -216,24 +216,24 @@ async fn assert_writer_is_limited_to_its_vault(cluster: &Cluster, own: VaultRef,
     for node in cluster.nodes() {
         node.put_with_retry(own, "a", b"1").await;
         assert_eq!(node.read(own, "a").await.unwrap().as_deref(), Some(&b"1"[..]));
-        let refused = node.put(other, "a", b"1").await;
-        assert_rejected(refused, Code::PermissionDenied, "NOT_PERMITTED");
+        let rejected = node.put(other, "a", b"1").await;
+        assert_rejected(rejected, Code::PermissionDenied, "NOT_PERMITTED");
         let messages = [(1, own), (2, other)].map(|(correlation_id, vault)| {
             let write = Some(write_request(vault, vec![set("b", b"1")]));
             v1::WriteStreamRequest { correlation_id, write, timeout_ms: 0 }
         });
         let mut stream =
             node.ledger().write_stream(tokio_stream::iter(messages)).await.unwrap().into_inner();
-        let mut refusals = Vec::new();
-        while let Some(answer) = stream.message().await.unwrap() {
-            if let Some(v1::write_stream_response::Result::Refusal(refusal)) = answer.result {
-                refusals.push((answer.correlation_id, refusal.reason));
+        let mut rejections = Vec::new();
+        while let Some(reply) = stream.message().await.unwrap() {
+            if let Some(v1::write_stream_response::Result::Rejection(rejection)) = reply.result {
+                rejections.push((reply.correlation_id, rejection.reason));
             }
         }
-        assert_eq!(refusals, [(2, "NOT_PERMITTED".to_owned())]);
+        assert_eq!(rejections, [(2, "NOT_PERMITTED".to_owned())]);
         let [begin, _] = import_of(other, "import", 1, "", b"");
-        let refused = node.ledger().import_bulk(tokio_stream::once(begin)).await;
-        assert_rejected(refused, Code::PermissionDenied, "NOT_PERMITTED");
+        let rejected = node.ledger().import_bulk(tokio_stream::once(begin)).await;
+        assert_rejected(rejected, Code::PermissionDenied, "NOT_PERMITTED");
     }
 }
 
@@ -270,7 +270,7 @@ async fn tenants_prove_only_their_own_name(
     admin.rename_namespace(acme, "renamed").await.unwrap();
     admin.rename_namespace(rival, "acme").await.unwrap();
     assert_eq!(tenant.verified_namespace_id("renamed").await.unwrap(), acme);
-    tool.refuses("get -n acme -v 1 --key a", 1, &["you have no role in it"]);
+    tool.rejects("get -n acme -v 1 --key a", 1, &["you have no role in it"]);
 }
 
 /// Asserts that clients with certificates can verify reads, lose access when a grant is removed, and need a trusted CA.
@@ -306,7 +306,7 @@ async fn assert_client_certificates_authenticate(
     assert_eq!(reason(unread), Reason::NotPermitted);
     tenants_prove_only_their_own_name(cluster, &admin, &reader, other.namespace).await;
     let mut watch = reader.watch_blocks(other, 1);
-    let heard = tokio::spawn(async move {
+    let received = tokio::spawn(async move {
         loop {
             if let Err(error) = watch.next().await {
                 return error;
@@ -315,19 +315,19 @@ async fn assert_client_certificates_authenticate(
     });
     let scope = AccessScope::Vault(other);
     admin.remove_grant("cert:reader", scope).await.unwrap();
-    let ended = tokio::time::timeout(Duration::from_secs(30), heard).await.unwrap().unwrap();
+    let ended = tokio::time::timeout(Duration::from_secs(30), received).await.unwrap().unwrap();
     assert_eq!(ended.reason(), Some(&Reason::NotPermitted), "{ended}");
 
     // Nodes reload certificates automatically, and then no longer trust the previous CA.
-    let strangers = certificates(Path::new(directory).parent().unwrap(), "others");
-    let stranger = || config(cluster.addresses(), &format!("{strangers}/admin"));
+    let outsiders = certificates(Path::new(directory).parent().unwrap(), "others");
+    let outsider = || config(cluster.addresses(), &format!("{outsiders}/admin"));
     assert!(
-        Client::connect(stranger()).await.is_err(),
+        Client::connect(outsider()).await.is_err(),
         "the nodes' certificates are from another CA"
     );
     for file in ["tls.crt", "tls.key", "ca.crt"] {
-        fs::copy(format!("{strangers}/node/{file}"), format!("{directory}/node/{file}")).unwrap();
+        fs::copy(format!("{outsiders}/node/{file}"), format!("{directory}/node/{file}")).unwrap();
     }
-    let connected = async || Client::connect(stranger()).await.map(|_| ());
+    let connected = async || Client::connect(outsider()).await.map(|_| ());
     eventually("the nodes have new certificates", connected).await;
 }

@@ -25,8 +25,8 @@ async fn held(replica: &Replica, vault: VaultRef, tip: Tip) -> VaultContent {
     let last = tip.height.saturating_sub(HEADERS_COMPARED).max(HEADERS_COMPARED);
     for height in (0..=tip.height.min(HEADERS_COMPARED)).chain(last + 1..=tip.height) {
         let request = v1::GetBlockRequest { height, ..about(vault) };
-        let answer = reads.get_block(request).await.unwrap_or_else(|s| panic!("{replica}: {s}"));
-        let block = answer.into_inner().block.unwrap_or_else(|| panic!("{replica} lacks {height}"));
+        let reply = reads.get_block(request).await.unwrap_or_else(|s| panic!("{replica}: {s}"));
+        let block = reply.into_inner().block.unwrap_or_else(|| panic!("{replica} lacks {height}"));
         headers.push(block.header.unwrap().canonical);
     }
     VaultContent {

@@ -42,12 +42,12 @@ async fn element_bomb_is_rejected_before_decoding() {
         ("/ledger.v1.AdminService/CreateNamespace", 15),
     ];
     for _ in 0..3 {
-        let answers = bombs.map(|(path, field)| {
+        let replies = bombs.map(|(path, field)| {
             let (attacker, packed) = (&attacker, bomb(field));
             async move { (path, attacker.send_packed(path, packed).await) }
         });
-        for answer in answers {
-            let (path, status) = answer.await;
+        for reply in replies {
+            let (path, status) = reply.await;
             let status = status.unwrap();
             assert_why(&status, Code::InvalidArgument, "LIMIT_EXCEEDED");
             assert_eq!(facts_of(&status)["limit"], "request_elements_max", "{path}");
@@ -90,16 +90,16 @@ async fn incomplete_request_bodies_have_bounded_memory_and_time_out() {
     for path in ["/ledger.v1.WriteService/Write", "/ledger.v1.Ledger/WriteStream"] {
         attacks.push(HeldBodies::open(address, path, 100).await.unwrap());
     }
-    let (mut refused, mut late) = (0, 0);
+    let (mut rejected, mut late) = (0, 0);
     // Requests on the streaming method may stay open for a minute.
     while let Some(status) = attacks[0].ended.join_next().await {
         match why(&status.unwrap().unwrap()) {
-            (Code::ResourceExhausted, reason) if reason == "OVERLOADED" => refused += 1,
+            (Code::ResourceExhausted, reason) if reason == "OVERLOADED" => rejected += 1,
             (Code::DeadlineExceeded, _) => late += 1,
             other => panic!("{other:?}"),
         }
     }
-    assert!(refused > 50 && late > 0, "{refused} refused, {late} late");
+    assert!(rejected > 50 && late > 0, "{rejected} refused, {late} late");
     assert!(begun.elapsed() < WAIT_MAX, "{:?}", begun.elapsed());
     assert!(held_bytes(&cluster).await <= MEMORY);
     let grown = peak_bytes(server) - before;
@@ -136,7 +136,7 @@ async fn unread_responses_have_bounded_memory() {
     assert!(!unread.bodies.is_empty());
     assert!(held_bytes(&cluster).await <= MEMORY);
     let grown = peak_bytes(server) - before;
-    assert!(grown < 3 * MEMORY, "{} MiB; {} refused", grown / MIB, unread.refused.len());
+    assert!(grown < 3 * MEMORY, "{} MiB; {} refused", grown / MIB, unread.rejected.len());
     honest.assert_served(HONEST_LATENCY_MAX).await;
     drop(unread);
     assert_memory_released(&cluster).await;
@@ -156,7 +156,7 @@ async fn unread_relayed_streams_do_not_block_forwarded_requests() {
     let address = cluster.servers[follower].spec().grpc_addr;
     let unread =
         UnreadResponses::open(address, "/ledger.v1.Ledger/ExportBulk", &export, 4).await.unwrap();
-    assert_eq!(unread.bodies.len(), 4, "{:?}", unread.refused);
+    assert_eq!(unread.bodies.len(), 4, "{:?}", unread.rejected);
     // Read as many bytes as the exports contain, so that they have time to fill their flow-control windows.
     let node = cluster.node(follower);
     for _ in 0..48 {
@@ -250,18 +250,18 @@ async fn oversized_request_metadata_is_rejected_with_reason() {
     let made_up = forged_token();
     // Two of the three nodes forward the request, with additional headers.
     for address in cluster.addresses() {
-        let asked = async |bytes: usize, more: &[(&'static str, &str)]| {
+        let requested = async |bytes: usize, more: &[(&'static str, &str)]| {
             let much = "a".repeat(bytes);
             let headers = [&[("x-much", much.as_str())][..], more].concat();
             raw_call::call(&address, "/ledger.v1.WriteService/Write", &write, &headers).await
         };
         let most = 16_384 - OTHERS;
-        let status = asked(most, &[]).await;
+        let status = requested(most, &[]).await;
         assert_eq!(status.code(), Code::Ok, "{status:?}");
         // Claiming to be a node does not raise a client's limit.
         let posing = [("ledger-forwarded", "1"), ("ledger-forwarded-by", made_up.as_str())];
         for (bytes, more) in [(most + 1, &[][..]), (20_000, &[]), (20_000, &posing)] {
-            let status = asked(bytes, more).await;
+            let status = requested(bytes, more).await;
             assert_why(&status, Code::InvalidArgument, "LIMIT_EXCEEDED");
             let facts = facts_of(&status);
             assert_eq!((&*facts["limit"], &*facts["max"]), ("metadata_bytes_max", "16384"));

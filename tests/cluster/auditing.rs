@@ -26,10 +26,10 @@ fn audit(tool: &Tool, vault: VaultRef, more: &str) -> (Value, i32) {
         "--trust-on-first-use --deadline 3s audit -n {namespace} -v {vault} --report audit.json --overwrite {more}"
     );
     let output = tool.command(&line).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    let code = output.status.code().unwrap_or_else(|| panic!("{line}: {said}"));
+    let printed = String::from_utf8_lossy(&output.stderr).into_owned();
+    let code = output.status.code().unwrap_or_else(|| panic!("{line}: {printed}"));
     let report = std::fs::read(tool.folder.join("audit.json"));
-    let report = report.unwrap_or_else(|error| panic!("{line}: {error}: {said}"));
+    let report = report.unwrap_or_else(|error| panic!("{line}: {error}: {printed}"));
     (serde_json::from_slice(&report).unwrap(), code)
 }
 

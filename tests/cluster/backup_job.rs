@@ -149,8 +149,8 @@ pub(super) fn nightly_job_sets_corrupt_snapshot_aside(tool: &Tool) {
     assert!(installed.success());
     let mut command = job.command(&tool.endpoints, &programs);
     let output = command.env("REAL_TOOL", tool_program()).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && said.contains("VERIFICATION FAILED"), "{said}");
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && printed.contains("VERIFICATION FAILED"), "{printed}");
     let files = job.files();
     let made: Vec<&String> = files.difference(&old).collect();
     assert!(made.len() == 1 && made[0].ends_with(".tar.gz.bad"), "{made:?}");
@@ -164,7 +164,7 @@ pub(super) fn nightly_job_fails_without_cluster(tool: &Tool) {
     old.iter().for_each(|name| job.put(name));
     let mut command = job.command(&tool.endpoints, tool_program().parent().unwrap());
     let output = command.env("LEDGER_DEADLINE", "1s").output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && said.contains("--addresses"), "{said}");
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && printed.contains("--addresses"), "{printed}");
     assert_eq!(job.files(), old);
 }

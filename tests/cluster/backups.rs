@@ -146,12 +146,12 @@ async fn snapshot_of_a_busy_cluster(folder: &Path) -> BTreeMap<VaultRef, Held> {
     let made = tokio::task::block_in_place(|| tool.json("snapshot create backups/all.tar.gz"));
     busy.finish().await;
     assert_eq!((&made["namespaces"], &made["vaults"]), (&1.into(), &4.into()), "{made}");
-    tool.refuses("snapshot create backups/all.tar.gz", 1, &["already"]);
+    tool.rejects("snapshot create backups/all.tar.gz", 1, &["already"]);
     tool.json("--trust-on-first-use trust export old.trust");
     let manifest = tool.json("--trust old.trust snapshot verify backups/all.tar.gz");
     // A node cannot omit a vault from a snapshot by falsely claiming that it was deleted.
     points.set("blocks::deleted=return").await;
-    tool.refuses("snapshot create backups/part.tar.gz", 1, &["is not deleted"]);
+    tool.rejects("snapshot create backups/part.tar.gz", 1, &["is not deleted"]);
     points.set("").await;
     let mut all = BTreeMap::new();
     for (vault, blocks) in vaults_of(&manifest) {
@@ -291,8 +291,8 @@ async fn kill_during_in_place_restore(
 
 /// The cluster ID, parsed from the error that the CLI prints for a wrong one.
 fn cluster_id(tool: &Tool, restore: &str) -> String {
-    let said = tool.fails(&format!("{restore} 00"), 64);
-    said.split("--confirm ").nth(1).unwrap().split(' ').next().unwrap().to_owned()
+    let output = tool.fails(&format!("{restore} 00"), 64);
+    output.split("--confirm ").nth(1).unwrap().split(' ').next().unwrap().to_owned()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -326,17 +326,17 @@ async fn restore_rebuilds_lost_cluster_with_history() {
     assert_eq!(checked[0]["healthy"], true, "{checked}");
     let vault = VaultRef::new(expected.keys().next().unwrap().namespace.0, 1);
     client.write(vault, vec![set("changed", b"after", 0)]).await.unwrap();
-    let history = tool.says("history -n acme -v 1 --key changed --linearizable -o json");
+    let history = tool.reports("history -n acme -v 1 --key changed --linearizable -o json");
     assert!(history.contains(r#""versions":21,"#), "{history}");
     // IDs are not reused.
     let next = client.create_vault(vault.namespace).await.unwrap().0;
     assert_eq!(next.vault.0, 4);
     assert!(client.create_namespace("other").await.unwrap() > vault.namespace);
-    tool.refuses(restore, 1, &["other"]);
+    tool.rejects(restore, 1, &["other"]);
     // A snapshot of the new cluster contains the old chains, with new signatures.
     tool.json("snapshot create backups/next.tar.gz");
     tool.json("snapshot verify backups/next.tar.gz");
-    tool.refuses("--trust old.trust snapshot verify backups/next.tar.gz", 2, &["another cluster"]);
+    tool.rejects("--trust old.trust snapshot verify backups/next.tar.gz", 2, &["another cluster"]);
 
     kill_during_restore_as_copy(&tool, &client, &expected).await;
     let (large, before) = expected.iter().find(|(vault, _)| vault.vault.0 == 3).unwrap();
@@ -373,27 +373,27 @@ fn assert_snapshot_tampering_is_detected(tool: &Tool, file: &Path) {
         std::fs::write(tool.folder.join("damaged.tar.gz"), bytes).unwrap();
         tool.command("snapshot verify damaged.tar.gz").output().unwrap()
     };
-    let refused = |bytes: &[u8], what: &str| {
+    let rejected = |bytes: &[u8], what: &str| {
         let output = verified(bytes);
         assert_eq!(output.status.code(), Some(2), "{what}: {output:?}");
     };
     for end in [0, 1, 100, whole.len() / 2, whole.len() - 9, whole.len() - 1] {
-        refused(&whole[..end], &format!("cut at {end}"));
+        rejected(&whole[..end], &format!("cut at {end}"));
     }
-    refused(&[&whole[..], b"x"].concat(), "a byte more");
-    refused(&[&whole[..], &whole].concat(), "twice");
-    refused(b"{\"key\":\"a\"}\n", "another file");
+    rejected(&[&whole[..], b"x"].concat(), "a byte more");
+    rejected(&[&whole[..], &whole].concat(), "twice");
+    rejected(b"{\"key\":\"a\"}\n", "another file");
     for number in 0..60 {
         // Skip the gzip header, in which some bits are ignored.
         let at = 10 + (whole.len() - 10) * number / 60;
-        let mut damaged = whole.clone();
-        damaged[at] ^= 0x10;
+        let mut corrupt = whole.clone();
+        corrupt[at] ^= 0x10;
         let mut content = Vec::new();
         // A flipped back-reference may point at identical bytes, which leaves the content unchanged.
         let is_same =
-            GzDecoder::new(&damaged[..]).read_to_end(&mut content).is_ok() && content == tar;
+            GzDecoder::new(&corrupt[..]).read_to_end(&mut content).is_ok() && content == tar;
         let expected = if is_same { 0 } else { 2 };
-        assert_eq!(verified(&damaged).status.code(), Some(expected), "byte {at}");
+        assert_eq!(verified(&corrupt).status.code(), Some(expected), "byte {at}");
     }
     let files = files(&tar);
     assert!(files.len() > 10, "{files:?}");
@@ -402,13 +402,13 @@ fn assert_snapshot_tampering_is_detected(tool: &Tool, file: &Path) {
             let mut forged = tar.clone();
             forged[at] ^= 1;
             // The snapshot time is unsigned, but is stored in two files.
-            refused(&packed(&forged), &format!("{name} at {}", at - from));
+            rejected(&packed(&forged), &format!("{name} at {}", at - from));
         }
         let mut renamed = tar.clone();
         renamed[from - 512] ^= 1;
-        refused(&packed(&renamed), &format!("{name} under another name"));
+        rejected(&packed(&renamed), &format!("{name} under another name"));
         let without = [&tar[..from - 512], &tar[from + len.div_ceil(512) * 512..]].concat();
-        refused(&packed(&without), &format!("{name} left out"));
+        rejected(&packed(&without), &format!("{name} left out"));
     }
     std::fs::write(tool.folder.join("same.tar.gz"), packed(&tar)).unwrap();
     tool.json("snapshot verify same.tar.gz");
@@ -430,9 +430,9 @@ async fn mistakes(client: &Client, vault: VaultRef) {
 
 async fn restore_namespace_as_copy(tool: &Tool, client: &Client, expected: &Held) {
     let restore = format!("snapshot restore {SNAPSHOT} -n acme");
-    tool.refuses(&restore, 1, &["--as"]);
-    tool.refuses(&format!("{restore} --as acme"), 1, &["already"]);
-    tool.refuses(&format!("snapshot restore {SNAPSHOT} -n nobody --as x"), 1, &["it has acme"]);
+    tool.rejects(&restore, 1, &["--as"]);
+    tool.rejects(&format!("{restore} --as acme"), 1, &["already"]);
+    tool.rejects(&format!("snapshot restore {SNAPSHOT} -n nobody --as x"), 1, &["it has acme"]);
     tool.json(&format!("{restore} --as copy --dry-run"));
     assert_eq!(client.namespaces().await.unwrap().len(), 1);
     tool.json(&format!("{restore} --as copy"));
@@ -448,7 +448,7 @@ async fn restore_namespace_as_copy(tool: &Tool, client: &Client, expected: &Held
 async fn restore_vault_as_copy(tool: &Tool, client: &Client, expected: &Held) {
     let restore = format!("snapshot restore {SNAPSHOT} -n acme");
     tool.fails(&format!("snapshot restore {SNAPSHOT} -v 1"), 64);
-    tool.refuses(&format!("{restore} -v 9 --as alone"), 1, &["no vault 9", "it has 0, 1, 2"]);
+    tool.rejects(&format!("{restore} -v 9 --as alone"), 1, &["no vault 9", "it has 0, 1, 2"]);
     tool.json(&format!("{restore} -v 1 --as alone"));
     let alone = client.namespace_by_name("alone").await.unwrap().id;
     let vaults = client.vaults(Some(alone)).await.unwrap();
@@ -456,7 +456,7 @@ async fn restore_vault_as_copy(tool: &Tool, client: &Client, expected: &Held) {
     assert_eq!(vaults, [VaultRef::new(alone.0, 1)]);
     assert_eq!(unversioned(&held(client, vaults[0], None).await), unversioned(expected));
     // Further vaults cannot be added to a namespace that is in use.
-    tool.refuses(&format!("{restore} --as alone"), 1, &["already"]);
+    tool.rejects(&format!("{restore} --as alone"), 1, &["already"]);
 }
 
 /// Restores one vault in place. The namespace's own entities are left unchanged.
@@ -491,8 +491,8 @@ async fn restore_reverts_mistakes_in_live_cluster() {
     let mut create = tool.command(&format!("snapshot create {SNAPSHOT}"));
     create.env_remove("LEDGER_STATE_DIR").env("LEDGER_DATA_DIR", &data);
     let output = create.output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(output.status.success() && said.contains("copy it elsewhere"), "{said}");
+    let printed = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(output.status.success() && printed.contains("copy it elsewhere"), "{printed}");
     let piped = tool.command("snapshot create - -n acme -v 1").output().unwrap();
     std::fs::write(tool.folder.join("piped.tar.gz"), piped.stdout).unwrap();
     tool.json("snapshot verify piped.tar.gz");
@@ -502,7 +502,7 @@ async fn restore_reverts_mistakes_in_live_cluster() {
 
     let expected = held(&client, vault, None).await;
     mistakes(&client, vault).await;
-    tool.refuses(&format!("snapshot restore {SNAPSHOT}"), 1, &["--in-place", "acme"]);
+    tool.rejects(&format!("snapshot restore {SNAPSHOT}"), 1, &["--in-place", "acme"]);
     restore_namespace_as_copy(&tool, &client, &expected).await;
     restore_vault_as_copy(&tool, &client, &expected).await;
 
@@ -522,7 +522,7 @@ async fn restore_reverts_mistakes_in_live_cluster() {
     assert_eq!(unversioned(&held(&client, vault, None).await), unversioned(&expected));
     tool.json("--trust-on-first-use audit -n acme -v 1");
     client.delete_vault(vault).await.unwrap();
-    tool.refuses(&restore, 1, &["--vault 1 --as NAME"]);
+    tool.rejects(&restore, 1, &["--vault 1 --as NAME"]);
     cluster.servers[0].kill();
     nightly_job_fails_without_cluster(&tool);
     // The node starts despite the extra files in its data directory.

@@ -12,8 +12,8 @@ const OPERATIONS_MAX: usize = 10_000;
 
 /// Asserts that the error has the limit's name, its value, and the request's value.
 #[track_caller]
-fn assert_limit<T>(answer: Result<T, Status>, limit: &str, max: usize, actual: usize) {
-    let status = assert_rejected(answer, Code::InvalidArgument, "LIMIT_EXCEEDED");
+fn assert_limit<T>(reply: Result<T, Status>, limit: &str, max: usize, actual: usize) {
+    let status = assert_rejected(reply, Code::InvalidArgument, "LIMIT_EXCEEDED");
     let facts = facts_of(&status);
     let reported = [&*facts["limit"], &*facts["max"], &*facts["actual"]];
     assert_eq!(reported, [limit, &max.to_string(), &actual.to_string()]);
@@ -37,11 +37,11 @@ async fn sizes_are_bounded(node: &Node, vault: VaultRef) {
         operations: vec![half.clone(), half],
         ..about(vault)
     };
-    let answer = node.writes().batch_write(batch).await;
-    assert_limit(answer, "operations_max", OPERATIONS_MAX, OPERATIONS_MAX + 2);
+    let reply = node.writes().batch_write(batch).await;
+    assert_limit(reply, "operations_max", OPERATIONS_MAX, OPERATIONS_MAX + 2);
     let values = (0..9).map(|number| set(&format!("k{number}"), &large[1..])).collect();
-    let answer = node.send(write_request(vault, values)).await;
-    assert_rejected(answer, Code::InvalidArgument, "REQUEST_TOO_LARGE");
+    let reply = node.send(write_request(vault, values)).await;
+    assert_rejected(reply, Code::InvalidArgument, "REQUEST_TOO_LARGE");
     let keys = vec!["k".to_owned(); 1_001];
     let request = v1::BatchReadRequest { keys, ..about(vault) };
     assert_limit(node.reads().batch_read(request).await, "keys_per_read_max", 1_000, 1_001);
@@ -63,8 +63,8 @@ async fn text_is_checked(node: &Node, vault: VaultRef) {
     let expire = v1::ExpireEntity { key: "k".to_owned(), expired_at: 1 };
     let expire = v1::Operation { op: Some(v1::operation::Op::ExpireEntity(expire)) };
     for operation in [nothing, expire] {
-        let answer = node.send(write_request(vault, vec![operation])).await;
-        assert_rejected(answer, Code::InvalidArgument, "INVALID_ARGUMENT");
+        let reply = node.send(write_request(vault, vec![operation])).await;
+        assert_rejected(reply, Code::InvalidArgument, "INVALID_ARGUMENT");
     }
     assert_field(node.send(write_request(vault, Vec::new())).await, "operations");
 }
@@ -77,14 +77,14 @@ async fn ids_are_checked(node: &Node, vault: VaultRef) {
     {
         let watch = v1::WatchBlocksRequest { start_height: 1, ..about(place) };
         let get = v1::VerifiedGetRequest { keys: entity_keys(["k"]), ..about(place) };
-        for answer in [
+        for reply in [
             node.put(place, "k", b"").await.map(drop),
             node.read(place, "k").await.map(drop),
             node.reads().get_tip(naming(place)).await.map(drop),
             node.reads().watch_blocks(watch).await.map(drop),
             node.ledger().verified_get(get).await.map(drop),
         ] {
-            assert_rejected(answer, Code::NotFound, reason);
+            assert_rejected(reply, Code::NotFound, reason);
         }
     }
     let mut negative = write_request(vault, vec![set("k", b"")]);
@@ -156,15 +156,15 @@ async fn page_tokens_belong_to_their_query(node: &Node, vault: VaultRef) {
     let page = list("page/", "", 2).await.unwrap().into_inner();
     let token = page.next_page_token;
     assert!(!token.is_empty());
-    let mut damaged = token.clone().into_bytes();
-    damaged[10] = if damaged[10] == b'A' { b'B' } else { b'A' };
-    let damaged = String::from_utf8(damaged).unwrap();
-    for (prefix, token) in [("pag", &*token), ("page/", "nonsense"), ("page/", &*damaged)] {
+    let mut corrupt = token.clone().into_bytes();
+    corrupt[10] = if corrupt[10] == b'A' { b'B' } else { b'A' };
+    let corrupt = String::from_utf8(corrupt).unwrap();
+    for (prefix, token) in [("pag", &*token), ("page/", "nonsense"), ("page/", &*corrupt)] {
         assert_rejected(list(prefix, token, 2).await, Code::InvalidArgument, "INVALID_PAGE_TOKEN");
     }
     let relationships = v1::ListRelationshipsRequest { page_token: token.clone(), ..about(vault) };
-    let refused = node.reads().list_relationships(relationships).await;
-    assert_rejected(refused, Code::InvalidArgument, "INVALID_PAGE_TOKEN");
+    let rejected = node.reads().list_relationships(relationships).await;
+    assert_rejected(rejected, Code::InvalidArgument, "INVALID_PAGE_TOKEN");
     assert_limit(list("page/", "", 10_001).await, "page_items_max", 10_000, 10_001);
     assert_eq!(list("page/", &token, 2).await.unwrap().into_inner().entities.len(), 2);
 
@@ -255,8 +255,8 @@ async fn log_proofs_are_checked(node: &Node, vault: VaultRef, height: u64) {
     assert_unavailable(receipt(height + 1, id(16)).await);
     assert_unavailable(receipt(u64::MAX, id(16)).await);
     for absent in [id(16), Some(Choice::TxIndex(1)), Some(Choice::TxIndex(u32::MAX))] {
-        let refused = receipt(height, absent).await;
-        let facts = facts_of(&assert_rejected(refused, Code::NotFound, "TRANSACTION_NOT_FOUND"));
+        let rejected = receipt(height, absent).await;
+        let facts = facts_of(&assert_rejected(rejected, Code::NotFound, "TRANSACTION_NOT_FOUND"));
         assert_eq!((&facts["height"], facts["count"].as_str()), (&height.to_string(), "1"));
     }
     let way = async |from_size, to_size| {
@@ -286,52 +286,52 @@ async fn past_proofs_are_checked(node: &Node, vault: VaultRef, height: u64) {
     assert_field(node.ledger().verified_get(both).await, "at_height");
     let all =
         v1::VerifiedListRequest { list: Some(List::EntityPrefix(String::new())), ..about(vault) };
-    let refused = async |change: &dyn Fn(&mut v1::VerifiedListRequest)| {
+    let rejected = async |change: &dyn Fn(&mut v1::VerifiedListRequest)| {
         let mut request = all.clone();
         change(&mut request);
         node.ledger().verified_list(request).await
     };
-    assert_field(refused(&|request| request.list = None).await, "list");
+    assert_field(rejected(&|request| request.list = None).await, "list");
     let typed = List::ResourceType("a:b".to_owned());
-    assert_field(refused(&|request| request.list = Some(typed.clone())).await, "resource_type");
+    assert_field(rejected(&|request| request.list = Some(typed.clone())).await, "resource_type");
     let part = "p".repeat(KEY_BYTES_MAX);
     let long = v1::SubjectList { subject: part.clone(), resource: Some(part.clone()) };
-    let answer = refused(&|request| request.list = Some(List::Subject(long.clone()))).await;
-    assert_limit(answer, "state_key_bytes_max", 2048, 2 * KEY_BYTES_MAX + 3);
-    let answer = refused(&|request| request.limit = 10_001).await;
-    assert_limit(answer, "page_items_max", 10_000, 10_001);
-    assert_unavailable(refused(&|request| request.at_height = Some(height + 1)).await);
-    assert_unavailable(refused(&|request| request.min_height = Some(height + 1)).await);
-    assert_unavailable(refused(&|request| request.known_size = Some(height + 2)).await);
+    let reply = rejected(&|request| request.list = Some(List::Subject(long.clone()))).await;
+    assert_limit(reply, "state_key_bytes_max", 2048, 2 * KEY_BYTES_MAX + 3);
+    let reply = rejected(&|request| request.limit = 10_001).await;
+    assert_limit(reply, "page_items_max", 10_000, 10_001);
+    assert_unavailable(rejected(&|request| request.at_height = Some(height + 1)).await);
+    assert_unavailable(rejected(&|request| request.min_height = Some(height + 1)).await);
+    assert_unavailable(rejected(&|request| request.known_size = Some(height + 2)).await);
     let both = |request: &mut v1::VerifiedListRequest| {
         (request.at_height, request.min_height) = (Some(height), Some(height));
     };
-    assert_field(refused(&both).await, "at_height");
-    let answer = refused(&|request| request.page_token = "nonsense".to_owned()).await;
-    assert_rejected(answer, Code::InvalidArgument, "INVALID_PAGE_TOKEN");
+    assert_field(rejected(&both).await, "at_height");
+    let reply = rejected(&|request| request.page_token = "nonsense".to_owned()).await;
+    assert_rejected(reply, Code::InvalidArgument, "INVALID_PAGE_TOKEN");
 }
 
 /// Rejects published-protocol reads at heights that do not exist, or that need too many headers.
 async fn historical_reads_are_validated(node: &Node, vault: VaultRef, height: u64) {
     let past =
         v1::HistoricalReadRequest { key: "first".to_owned(), at_height: height, ..about(vault) };
-    let refused = async |change: &dyn Fn(&mut v1::HistoricalReadRequest)| {
+    let rejected = async |change: &dyn Fn(&mut v1::HistoricalReadRequest)| {
         let mut request = past.clone();
         change(&mut request);
         node.reads().historical_read(request).await
     };
-    assert_field(refused(&|request| request.at_height = 0).await, "at_height");
-    assert_field(refused(&|request| request.key.clear()).await, "key");
-    assert_unavailable(refused(&|request| request.at_height = height + 1).await);
-    assert_field(refused(&|request| request.trusted_height = Some(1)).await, "trusted_height");
+    assert_field(rejected(&|request| request.at_height = 0).await, "at_height");
+    assert_field(rejected(&|request| request.key.clear()).await, "key");
+    assert_unavailable(rejected(&|request| request.at_height = height + 1).await);
+    assert_field(rejected(&|request| request.trusted_height = Some(1)).await, "trusted_height");
     let chain = |trusted: u64, at_height: u64| {
         move |request: &mut v1::HistoricalReadRequest| {
             request.include_chain_proof = true;
             (request.trusted_height, request.at_height) = (Some(trusted), at_height);
         }
     };
-    assert_field(refused(&chain(height + 1, height)).await, "trusted_height");
-    assert_limit(refused(&chain(0, 1_001)).await, "chain_headers_max", 1_000, 1_001);
+    assert_field(rejected(&chain(height + 1, height)).await, "trusted_height");
+    assert_limit(rejected(&chain(0, 1_001)).await, "chain_headers_max", 1_000, 1_001);
     let newest = v1::VerifiedReadRequest {
         key: "first".to_owned(),
         include_chain_proof: true,

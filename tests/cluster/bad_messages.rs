@@ -153,7 +153,7 @@ async fn forged_raft_messages_from_non_member_are_rejected() {
         streams.push(speak(&attacker, address, lies).await);
     }
     for (number, server) in cluster.servers.iter().enumerate() {
-        let refused = eventually("the node counts the rejected messages", async || {
+        let rejected = eventually("the node counts the rejected messages", async || {
             let (_, text) = server.http_get("/metrics").await.map_err(|error| error.to_string())?;
             let name = "ledger_raft_messages_rejected_total";
             let count =
@@ -165,7 +165,7 @@ async fn forged_raft_messages_from_non_member_are_rejected() {
                 Err(format!("{counts:?}"))
             }
         });
-        println!("node {number} rejected {:?}", refused.await);
+        println!("node {number} rejected {:?}", rejected.await);
     }
     drop(streams);
     cluster.node(0).put_with_retry(vault, "still", b"here").await;
@@ -198,14 +198,14 @@ mod wire {
 
     /// A one-time corruption: flips `bit` in the byte at offset `at` from the next occurrence of `text`.
     #[derive(Clone, Copy, Debug)]
-    struct Damage {
+    struct Corruption {
         text: &'static [u8],
         at: isize,
         bit: u8,
     }
 
     #[derive(Clone, Default)]
-    struct Cable(Arc<Mutex<Option<Damage>>>);
+    struct Cable(Arc<Mutex<Option<Corruption>>>);
 
     impl Cable {
         /// Starts the proxy in front of `address` and returns the proxy's address.
@@ -229,16 +229,16 @@ mod wire {
         async fn carry(self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf) {
             let mut bytes = vec![0; 256 * 1024];
             while let Ok(len @ 1..) = from.read(&mut bytes).await {
-                self.damage(&mut bytes[..len]);
+                self.corruption(&mut bytes[..len]);
                 if to.write_all(&bytes[..len]).await.is_err() {
                     return;
                 }
             }
         }
 
-        fn damage(&self, bytes: &mut [u8]) {
+        fn corruption(&self, bytes: &mut [u8]) {
             let mut next = self.0.lock();
-            let Some(Damage { text, at, bit }) = *next else { return };
+            let Some(Corruption { text, at, bit }) = *next else { return };
             let found = bytes.windows(text.len()).position(|window| window == text);
             if let Some(place) = found.and_then(|place| place.checked_add_signed(at)) {
                 bytes[place] ^= bit;
@@ -272,16 +272,16 @@ mod wire {
         // Corrupt a byte of a value, then the length prefix of a key, on the way to each follower.
         let value = b"a value that a bad cable changes on its way to both followers";
         let key = "a key whose length changes";
-        for damage in [
-            Damage { text: value, at: 2, bit: 1 },
-            Damage { text: key.as_bytes(), at: -1, bit: 0x40 },
+        for corruption in [
+            Corruption { text: value, at: 2, bit: 1 },
+            Corruption { text: key.as_bytes(), at: -1, bit: 0x40 },
         ] {
             for (number, cable) in (1..).zip(&cables) {
                 let noticed = || cluster.metric(number, "ledger_peer_messages_corrupt_total");
                 let before = noticed().await;
                 // A corrupted byte may be lost with its connection, so repeat until one is detected.
                 eventually("the corruption is detected", async || {
-                    *cable.0.lock() = Some(damage);
+                    *cable.0.lock() = Some(corruption);
                     near.put_with_retry(vault, key, value).await;
                     let now = noticed().await;
                     if now > before { Ok(()) } else { Err((number, now)) }
@@ -303,8 +303,8 @@ mod wire {
         let near = cluster.node(NEAR);
         let vault = cluster.find_led(&vaults, |leader| leader != NEAR).await.expect("others lead");
         let value = b"a value that a bad cable changes on its way to the leader";
-        let damage = Damage { text: value, at: 2, bit: 1 };
-        let break_cables = || cables.iter().for_each(|cable| *cable.0.lock() = Some(damage));
+        let corruption = Corruption { text: value, at: 2, bit: 1 };
+        let break_cables = || cables.iter().for_each(|cable| *cable.0.lock() = Some(corruption));
         let is_used = || cables.iter().any(|cable| cable.0.lock().is_none());
 
         // The forwarding node retries the write automatically.
@@ -317,9 +317,9 @@ mod wire {
             let requests = import_of(vault, "imported", 1, "imported", value);
             durable_chunk(near.ledger().import_bulk(tokio_stream::iter(requests)).await?).await
         };
-        let refused = import().await;
-        let refused = assert_rejected(refused, Code::Unavailable, "MESSAGE_DAMAGED");
-        assert!(refused.get_details_retry_info().is_some());
+        let rejected = import().await;
+        let rejected = assert_rejected(rejected, Code::Unavailable, "MESSAGE_DAMAGED");
+        assert!(rejected.get_details_retry_info().is_some());
         assert_eq!(import().await.unwrap(), 1);
         for node in cluster.nodes() {
             for key in ["written", "imported"] {

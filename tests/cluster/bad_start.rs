@@ -48,30 +48,30 @@ async fn data_directory_is_bound_to_one_process_and_name() {
     let vault = cluster.vaults("locked", 1).await[0];
     let mut second = cluster.spare("second");
     second.data_dir.clone_from(&cluster.servers[0].spec().data_dir);
-    let said = startup_error(second).await;
-    assert!(said.contains("data directory is in use by another server"), "{said}");
+    let output = startup_error(second).await;
+    assert!(output.contains("data directory is in use by another server"), "{output}");
     cluster.assert_ready().await;
     cluster.node(0).put(vault, "still", b"here").await.unwrap();
     let own = cluster.servers[0].spec().name.clone();
     let mut twin = cluster.spare("twin");
     twin.name.clone_from(&own);
-    let said = startup_error(twin).await;
-    assert!(said.contains("NAME_TAKEN"), "{said}");
+    let output = startup_error(twin).await;
+    assert!(output.contains("NAME_TAKEN"), "{output}");
     cluster.assert_ready().await;
 
     cluster.servers[0].kill();
     let mut renamed = cluster.servers[0].spec().clone();
     renamed.name = "renamed".to_owned();
-    let said = startup_error(renamed).await;
-    assert!(said.contains(&format!("belongs to the node named {own}")), "{said}");
+    let output = startup_error(renamed).await;
+    assert!(output.contains(&format!("belongs to the node named {own}")), "{output}");
 
     let identity = cluster.servers[0].spec().data_dir.join("ledger.identity");
     let written = std::fs::read_to_string(&identity).unwrap();
     let newer = written.replacen(" 1 ", " 2 ", 1);
     assert_ne!(newer, written, "{written}");
     std::fs::write(&identity, newer).unwrap();
-    let said = startup_error(cluster.servers[0].spec().clone()).await;
-    assert!(said.contains("format version 2") && said.contains("only up to 1"), "{said}");
+    let output = startup_error(cluster.servers[0].spec().clone()).await;
+    assert!(output.contains("format version 2") && output.contains("only up to 1"), "{output}");
     std::fs::write(&identity, written).unwrap();
     cluster.resume(0).await;
     assert_eq!(cluster.node(0).read(vault, "still").await.unwrap().unwrap(), b"here");
@@ -108,30 +108,30 @@ async fn nodes_of_different_clusters_reject_each_other() {
         instance_id: vec![1; 16],
         ..internal::PeerIdentity::default()
     };
-    let refusal = hello(&home, unknown_peer.clone()).await.unwrap_err();
-    assert_eq!(refusal.reason(), internal::RefusalReason::OtherCluster, "{refusal:?}");
-    assert_eq!(refusal.cluster_id, id(&ours.cluster_id));
+    let rejection = hello(&home, unknown_peer.clone()).await.unwrap_err();
+    assert_eq!(rejection.reason(), internal::RejectionReason::OtherCluster, "{rejection:?}");
+    assert_eq!(rejection.cluster_id, id(&ours.cluster_id));
 
     // The same node claims our cluster ID.
     let pretender = internal::PeerIdentity { cluster_id: id(&ours.cluster_id), ..unknown_peer };
-    let refusal = hello(&home, pretender).await.unwrap_err();
-    assert_eq!(refusal.reason(), internal::RefusalReason::UnknownStore, "{refusal:?}");
+    let rejection = hello(&home, pretender).await.unwrap_err();
+    assert_eq!(rejection.reason(), internal::RejectionReason::UnknownStore, "{rejection:?}");
 
     // An empty directory whose peers belong to two clusters.
     let mut between = cluster.spare("between");
 
     between.peers = vec![home.clone(), other.address()];
-    let said = startup_error(between).await;
-    assert!(said.contains("two clusters"), "{said}");
+    let output = startup_error(between).await;
+    assert!(output.contains("two clusters"), "{output}");
 
     // A data directory of the other cluster, with our nodes as peers.
     other.kill();
     let mut misplaced = other.spec().clone();
     misplaced.peers = vec![home.clone()];
-    let said = startup_error(misplaced).await;
+    let output = startup_error(misplaced).await;
     let (found, expected) = (&theirs.cluster_id, &ours.cluster_id);
     let reported = format!("belongs to cluster {found}, the peers to cluster {expected}");
-    assert!(said.contains(&reported), "{said}");
+    assert!(output.contains(&reported), "{output}");
     other.resume().unwrap();
     other.wait_ready(READY_TIMEOUT).await.unwrap();
     cluster.assert_ready().await;
@@ -146,10 +146,10 @@ fn run(arguments: &[&str], environment: &[(&str, &str)]) -> Output {
 }
 
 fn assert_rejected(output: &Output, exit_code: i32, expected: &[&str]) {
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(exit_code), "{said}");
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(exit_code), "{printed}");
     for part in expected {
-        assert!(said.contains(part), "{part:?} is not in {said:?}");
+        assert!(printed.contains(part), "{part:?} is not in {printed:?}");
     }
 }
 
@@ -159,8 +159,8 @@ fn unknown_settings_are_reported_with_a_suggestion() {
     let data = folder.path().join("data");
     let data = data.to_str().unwrap();
     let output = run(&["config", "print"], &[("LEDGER_DATA_DIRR", data)]);
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && said.contains("did you mean LEDGER_DATA_DIR?"), "{said}");
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && printed.contains("did you mean LEDGER_DATA_DIR?"), "{printed}");
     let output = run(&["serve", "--data-dirr", data], &[]);
     assert_rejected(&output, 2, &["--data-dirr", "--data-dir"]);
     let file = folder.path().join("ledger.toml");

@@ -124,8 +124,8 @@ impl Browser {
 
     /// Sends a command to the driver; panics with its error.
     fn call(&self, method: &str, path: &str, body: &Value) -> Value {
-        let answer = self.try_call(method, path, body).unwrap();
-        let value = answer["value"].clone();
+        let reply = self.try_call(method, path, body).unwrap();
+        let value = reply["value"].clone();
         assert!(value.get("error").is_none(), "{method} {path}: {value}");
         value
     }
@@ -138,10 +138,10 @@ impl Browser {
         let request = format!("{head}content-length: {}\r\n\r\n{body}", body.len());
         stream.write_all(request.as_bytes())?;
         // The driver keeps the connection open, so read only `content-length` bytes.
-        let (mut answer, mut length) = (BufReader::new(stream), 0);
+        let (mut reply, mut length) = (BufReader::new(stream), 0);
         loop {
             let mut line = String::new();
-            answer.read_line(&mut line)?;
+            reply.read_line(&mut line)?;
             match line.split_once(':') {
                 Some((name, value)) if name.eq_ignore_ascii_case("content-length") => {
                     length = value.trim().parse().unwrap_or(0);
@@ -150,7 +150,7 @@ impl Browser {
                 _ => {}
             }
         }
-        Ok(serde_json::from_reader(answer.take(length))?)
+        Ok(serde_json::from_reader(reply.take(length))?)
     }
 }
 

@@ -118,17 +118,17 @@ async fn round_trip(bench: &Bench) {
     bench.tool.json(&bench.line("import", 2, "out.csv"));
     let ties = contents(&bench.client, bench.vaults[2]).await;
     assert_eq!((ties.0.len(), ties.1), (0, first.1));
-    bench.tool.refuses(&bench.line("export", 0, "out.csv"), 1, &["already exists"]);
+    bench.tool.rejects(&bench.line("export", 0, "out.csv"), 1, &["already exists"]);
 }
 
 /// Every bad line is reported with its number and field, and no good one is lost.
 async fn bad_lines_are_reported(bench: &Bench) {
     bench.write("bad.csv", "a,r,u:1\na,,2\na,r\na,r,3\n");
     for line in ["import -n 1 bad.csv --dry-run".to_owned(), bench.line("import", 3, "bad.csv")] {
-        let said = bench.tool.fails(&line, 1);
-        assert!(said.contains("bad.csv:2: relation: "), "{said}");
-        assert!(said.contains("bad.csv:3: line: "), "{said}");
-        assert!(said.contains("2 bad lines"), "{said}");
+        let output = bench.tool.fails(&line, 1);
+        assert!(output.contains("bad.csv:2: relation: "), "{output}");
+        assert!(output.contains("bad.csv:3: line: "), "{output}");
+        assert!(output.contains("2 bad lines"), "{output}");
     }
     assert_eq!(bench.transactions(3).await, 0, "nothing was imported");
     let imported = bench.tool.json(&bench.line("import", 3, "bad.csv --skip-bad"));
@@ -192,12 +192,12 @@ async fn export_reads_a_single_height(bench: &Bench) {
     assert!(!ties.contains(&("r0".to_owned(), "later".to_owned())));
 
     let beyond = v1::ExportBulkRequest { at_height: Some(4_711), ..request.clone() };
-    let refused = node.ledger().export_bulk(beyond).await;
-    assert_rejected(refused, Code::FailedPrecondition, "HEIGHT_UNAVAILABLE");
+    let rejected = node.ledger().export_bulk(beyond).await;
+    assert_rejected(rejected, Code::FailedPrecondition, "HEIGHT_UNAVAILABLE");
     let cursor = chunks[1].cursor.clone();
     let other = v1::ExportBulkRequest { cursor, skip_entities: true, ..request };
-    let refused = node.ledger().export_bulk(other).await;
-    assert_rejected(refused, Code::InvalidArgument, "INVALID_PAGE_TOKEN");
+    let rejected = node.ledger().export_bulk(other).await;
+    assert_rejected(rejected, Code::InvalidArgument, "INVALID_PAGE_TOKEN");
 }
 
 /// Invalid import streams are rejected.
@@ -226,20 +226,20 @@ async fn imports_are_checked(bench: &Bench) {
                 .collect();
             let opened = node.ledger().import_bulk(tokio_stream::iter(messages)).await;
             let mut reported = None;
-            let refused = match opened {
+            let rejected = match opened {
                 Err(status) => status,
-                Ok(answers) => {
-                    let mut answers = answers.into_inner();
+                Ok(replies) => {
+                    let mut replies = replies.into_inner();
                     loop {
-                        match answers.message().await {
-                            Ok(Some(answer)) => reported = Some(answer.durable_chunk),
+                        match replies.message().await {
+                            Ok(Some(reply)) => reported = Some(reply.durable_chunk),
                             Ok(None) => panic!("not rejected for {field}"),
                             Err(status) => break status,
                         }
                     }
                 }
             };
-            assert_field(Err::<(), _>(refused), field);
+            assert_field(Err::<(), _>(rejected), field);
             // The second and third node recognize what the first one imported.
             assert_eq!(reported, durable, "{field}");
         }
@@ -307,6 +307,6 @@ async fn import_resume_rejects_changed_file() {
     killed.wait().unwrap();
     let changed = bench.read("many.csv").replacen("user:3\n", "user:x\n", 1);
     bench.write("many.csv", &changed);
-    bench.tool.refuses(&line, 1, &["has changed since it was partially imported"]);
-    bench.tool.refuses(&bench.line("import", 0, "many.csv --chunk-items 7"), 1, &["is unfinished"]);
+    bench.tool.rejects(&line, 1, &["has changed since it was partially imported"]);
+    bench.tool.rejects(&bench.line("import", 0, "many.csv --chunk-items 7"), 1, &["is unfinished"]);
 }

@@ -126,8 +126,8 @@ async fn change_watch_rejects_invalid_requests() {
     }
     let nowhere =
         v1::WatchChangesRequest { vault_id: Some(v1::VaultId { id: 99 }), ..good.clone() };
-    let refused = cluster.node(0).ledger().watch_changes(nowhere).await;
-    assert_rejected(refused, Code::NotFound, "VAULT_NOT_FOUND");
+    let rejected = cluster.node(0).ledger().watch_changes(nowhere).await;
+    assert_rejected(rejected, Code::NotFound, "VAULT_NOT_FOUND");
     // Without a height it starts after the tip.
     cluster.node(0).put(vault, "before", b"1").await.unwrap();
     let mut stream = cluster.node(0).ledger().watch_changes(good).await.unwrap().into_inner();
@@ -262,13 +262,13 @@ async fn expiry_scan_advances_past_deleted_vaults() {
 }
 
 /// Calls `ForceGc` on a node until it reports that no expired entities are left.
-async fn force_gc(node: &Node, asked: v1::ForceGcRequest) -> v1::ForceGcResponse {
+async fn force_gc(node: &Node, requested: v1::ForceGcRequest) -> v1::ForceGcResponse {
     let removed = Cell::new(0);
     let mut reported = eventually("the expired entities are removed", async || {
-        let answer = node.admin().force_gc(asked).await.map_err(|status| status.to_string())?;
-        let answer = answer.into_inner();
-        removed.set(removed.get() + answer.expired_count);
-        if answer.success { Ok(answer) } else { Err(answer.message) }
+        let reply = node.admin().force_gc(requested).await.map_err(|status| status.to_string())?;
+        let reply = reply.into_inner();
+        removed.set(removed.get() + reply.expired_count);
+        if reply.success { Ok(reply) } else { Err(reply.message) }
     })
     .await;
     reported.expired_count = removed.get();
@@ -298,11 +298,11 @@ async fn force_gc_removes_expired_entities_in_scope() {
     let found = async |vault| entities(&node, vault).await.into_keys().collect::<BTreeSet<_>>();
     // One vault per node, including nodes that do not lead it.
     for (node, vault) in cluster.nodes().iter().zip(&vaults) {
-        let asked = about::<v1::ForceGcRequest>(*vault);
-        let reported = force_gc(node, asked).await;
+        let requested = about::<v1::ForceGcRequest>(*vault);
+        let reported = force_gc(node, requested).await;
         assert_eq!((reported.expired_count, reported.vaults_scanned), (COUNT, 1));
         assert_eq!(found(*vault).await, left);
-        assert_eq!(force_gc(node, asked).await.expired_count, 0, "nothing is left to remove");
+        assert_eq!(force_gc(node, requested).await.expired_count, 0, "nothing is left to remove");
     }
     assert_eq!(
         found(vaults[3]).await.len() as u64,
@@ -352,14 +352,14 @@ async fn remove_expired_in_cli_and_sdk_runs_to_completion() {
     let removed = |place: &str| {
         let line = format!("remove-expired {place} --deadline 4s -o json");
         let output = tool.command(&line).output().unwrap();
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert_eq!(output.status.code(), Some(0), "{line}: {said}");
+        let printed = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(0), "{line}: {printed}");
         let reported: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-        (reported["entities"].clone(), reported["vaults"].clone(), said)
+        (reported["entities"].clone(), reported["vaults"].clone(), printed)
     };
-    let (entities_removed, _, said) = removed("-n tool -v 1");
+    let (entities_removed, _, printed) = removed("-n tool -v 1");
     assert_eq!(entities_removed, COUNT);
-    assert!(said.contains("incomplete, retry"), "one call was enough: {said}");
+    assert!(printed.contains("incomplete, retry"), "one call was enough: {printed}");
     assert_eq!(entities(&node, vaults[0]).await.len(), 1);
     assert_eq!(entities(&node, vaults[1]).await.len(), 4, "a vault outside the scope was changed");
     let client = cluster.client().await;
@@ -372,6 +372,6 @@ async fn remove_expired_in_cli_and_sdk_runs_to_completion() {
     assert_eq!(removed("-n tool").0, 4 + 5);
     let (entities_removed, vaults_reported, _) = removed("--all");
     assert_eq!((entities_removed, vaults_reported), (0.into(), 4.into()));
-    tool.refuses("remove-expired -n tool -v 9", 1, &["VAULT_NOT_FOUND"]);
+    tool.rejects("remove-expired -n tool -v 9", 1, &["VAULT_NOT_FOUND"]);
     tool.fails("remove-expired", 64);
 }

@@ -40,16 +40,16 @@ async fn assert_skewed_node_still_reports(cluster: &Cluster) {
     })
     .await;
     let tool = Tool::of(cluster);
-    let silent_ms = || {
+    let last_contact_ms = || {
         let listed = tokio::task::block_in_place(|| tool.try_json("node list")).ok()?;
         listed["nodes"][VICTIM]["silent_ms"].as_u64()
     };
-    let before = Cell::new(silent_ms());
+    let before = Cell::new(last_contact_ms());
     eventually("the node reports", async || {
         // A new leader of `_system` has no last-contact time until the node has reported to it.
-        let now = silent_ms();
-        let is_heard = before.replace(now) > now && now.is_some();
-        if is_heard { Ok(()) } else { Err(now) }
+        let now = last_contact_ms();
+        let is_reachable = before.replace(now) > now && now.is_some();
+        if is_reachable { Ok(()) } else { Err(now) }
     })
     .await;
 }
@@ -63,8 +63,8 @@ async fn clock_skew_removes_leadership_until_corrected() {
     wait_leading(&victim, true).await;
 
     points.set(&format!("clock::wall_step_ms=return({STEP_MS})\n")).await;
-    let says_so = |(code, line): &(u16, String)| *code == 503 && line.contains("skewed");
-    until("the node reports its clock skew", || probed(&cluster, VICTIM), says_so).await;
+    let is_reported = |(code, line): &(u16, String)| *code == 503 && line.contains("skewed");
+    until("the node reports its clock skew", || probed(&cluster, VICTIM), is_reported).await;
     wait_leading(&victim, false).await;
     assert_eq!(cluster.metric(VICTIM, "ledger_clock_skew_exceeded").await, 1.0);
     let text = cluster.metrics(VICTIM).await;

@@ -37,9 +37,9 @@ async fn gzip_requests_are_accepted_and_bombs_rejected() {
         write: Some(write_request(vault, vec![set("streamed", &[1; 10_000])])),
     };
     let mut ledger = LedgerClient::new(node.channel.clone()).send_compressed(Gzip);
-    let answers = ledger.write_stream(tokio_stream::once(streamed)).await.unwrap();
-    let answer = answers.into_inner().message().await.unwrap().unwrap();
-    assert_eq!(answer.correlation_id, 9);
+    let replies = ledger.write_stream(tokio_stream::once(streamed)).await.unwrap();
+    let reply = replies.into_inner().message().await.unwrap().unwrap();
+    assert_eq!(reply.correlation_id, 9);
     assert_eq!(node.read(vault, "streamed").await.unwrap(), Some(vec![1; 10_000]));
 
     let before = peak_bytes(server);

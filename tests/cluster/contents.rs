@@ -44,9 +44,9 @@ async fn batch_reads_see_one_height(nodes: &[Node], vault: VaultRef) {
             let (keys, consistency) = (keys.clone(), wanted.into());
             let request = v1::BatchReadRequest { keys, consistency, ..about(vault) };
             let before = acknowledged.load(Ordering::SeqCst);
-            let answer = node.reads().batch_read(request).await.unwrap().into_inner();
+            let reply = node.reads().batch_read(request).await.unwrap().into_inner();
             // A replica may not have the first write yet, and then returns an earlier height.
-            let number = answer.block_height.checked_sub(first);
+            let number = reply.block_height.checked_sub(first);
             if wanted == Linearizable {
                 assert!(number >= Some(before), "{number:?} after {before} was acknowledged");
             }
@@ -57,7 +57,7 @@ async fn batch_reads_see_one_height(nodes: &[Node], vault: VaultRef) {
                 ("left", value.clone()),
                 ("right", value),
             ]);
-            assert_eq!(answer.results, expected);
+            assert_eq!(reply.results, expected);
         }
     }
     stop.store(true, Ordering::SeqCst);
@@ -94,8 +94,8 @@ async fn expired_entities_count_as_absent(node: &Node, client: &Client, place: (
     let keys = vec![key.clone()];
     let consistency = Linearizable.into();
     let request = v1::BatchReadRequest { keys, consistency, ..about(vault) };
-    let answer = node.reads().batch_read(request).await.unwrap().into_inner();
-    assert_eq!(answer.results, keys_and_values(&[(&key, None)]));
+    let reply = node.reads().batch_read(request).await.unwrap().into_inner();
+    assert_eq!(reply.results, keys_and_values(&[(&key, None)]));
     assert_eq!(list(false).await, []);
     let (value, expires_at) = (b"1".to_vec(), Some(expires_at));
     let expired = v1::Entity { key: key.clone(), value, expires_at, version: height };
@@ -137,8 +137,8 @@ async fn batch(
 }
 
 /// Asserts that a client cannot switch between sequence numbers and idempotency keys.
-fn assert_mixed<T>(answer: Result<T, Status>, contract: &str, last: u64) {
-    let status = assert_rejected(answer, Code::FailedPrecondition, "SEQUENCE_CONTRACT_MIXED");
+fn assert_mixed<T>(reply: Result<T, Status>, contract: &str, last: u64) {
+    let status = assert_rejected(reply, Code::FailedPrecondition, "SEQUENCE_CONTRACT_MIXED");
     let facts = facts_of(&status);
     assert_eq!((&*facts["contract"], &facts["last_sequence"]), (contract, &last.to_string()));
 }

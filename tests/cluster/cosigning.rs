@@ -10,8 +10,8 @@ use ledger_proof::{
     TrustBundle, cosigner_name,
 };
 use ledger_proto::internal;
-use ledger_proto::internal::CosignRefusalReason as Reason;
-use ledger_proto::internal::cosign_response::Answer;
+use ledger_proto::internal::CosignRejectionReason as Reason;
+use ledger_proto::internal::cosign_response::Reply;
 use ledger_proto::internal::cosigners_client::CosignersClient;
 use ledger_types::{Digest, NodeId, StateKey};
 use rustix::process::Signal;
@@ -24,15 +24,15 @@ use super::unknown_peers::member_pass;
 /// A signed checkpoint of the vault's current log.
 async fn fresh_note(node: &Node, vault: VaultRef) -> SignedNote {
     let request = v1::GetCheckpointRequest { fresh: true, ..about(vault) };
-    let ask = async || node.ledger().get_checkpoint(request).await;
-    let answer = eventually("a checkpoint", ask).await.into_inner();
-    SignedNote::parse(&answer.note).unwrap()
+    let query = async || node.ledger().get_checkpoint(request).await;
+    let reply = eventually("a checkpoint", query).await.into_inner();
+    SignedNote::parse(&reply.note).unwrap()
 }
 
 /// Reads an entity of `_system` through this node.
 async fn directory_entity(node: &Node, key: String) -> Vec<u8> {
-    let ask = async || node.read(VaultRef::SYSTEM, &key).await;
-    eventually("a metadata entity is read", ask).await.expect("it is there")
+    let query = async || node.read(VaultRef::SYSTEM, &key).await;
+    eventually("a metadata entity is read", query).await.expect("it is there")
 }
 
 async fn bundle(cluster: &Cluster) -> TrustBundle {
@@ -111,8 +111,8 @@ async fn checkpoint_of_busy_vault_is_signed_without_retry() {
 
 async fn proved(reader: &Client, vault: VaultRef) -> Result<usize, ClientError> {
     let keys = [StateKey::entity("key")];
-    let answer = reader.verified_get(vault, &keys, VerifiedOptions::linearizable()).await?;
-    Ok(answer.proved.block.counted.keys)
+    let reply = reader.verified_get(vault, &keys, VerifiedOptions::linearizable()).await?;
+    Ok(reply.proved.block.counted.keys)
 }
 
 async fn proved_with_retry(reader: &Client, vault: VaultRef) -> usize {
@@ -146,11 +146,11 @@ async fn checkpoint_threshold_all_requires_every_voter() {
     let node = cluster.node(0);
     node.put_with_retry(vault, "key", b"one is away").await;
     let request = v1::GetCheckpointRequest { fresh: true, ..about(vault) };
-    let ask = async || node.ledger().get_checkpoint(request).await;
+    let query = async || node.ledger().get_checkpoint(request).await;
     let expected = (Code::Unavailable, "NOT_COSIGNED".to_owned());
     let is_rejected =
-        |answer: &Result<_, Status>| answer.as_ref().is_err_and(|e| why(e) == expected);
-    until("a refusal", ask, is_rejected).await.unwrap_err();
+        |reply: &Result<_, Status>| reply.as_ref().is_err_and(|e| why(e) == expected);
+    until("a refusal", query, is_rejected).await.unwrap_err();
     // The client retries until its deadline and then fails.
     let error = proved(&reader, vault).await.unwrap_err();
     assert!(matches!(error, ClientError::DeadlineExceeded { .. }), "{error:?}");
@@ -172,10 +172,10 @@ impl CosignCase {
         let node = cluster.node(0);
         let entity = directory_entity(&node, vault_key(vault)).await;
         let shard = VaultEntity::decode(&entity).unwrap().shard;
-        let asker = cluster.node(1).status().await.unwrap().node.unwrap();
+        let requester = cluster.node(1).status().await.unwrap().node.unwrap();
         let request = internal::CosignRequest {
-            cluster_id: hex::decode(asker.cluster_id).unwrap(),
-            store_id: hex::decode(asker.store_id).unwrap(),
+            cluster_id: hex::decode(requester.cluster_id).unwrap(),
+            store_id: hex::decode(requester.store_id).unwrap(),
             group: shard.0,
             namespace: vault.namespace.0,
             vault: vault.vault.0,
@@ -187,27 +187,27 @@ impl CosignCase {
         CosignCase { node, pass, request }
     }
 
-    async fn ask(&self, change: impl FnOnce(&mut internal::CosignRequest)) -> Answer {
+    async fn query(&self, change: impl FnOnce(&mut internal::CosignRequest)) -> Reply {
         let mut request = self.request.clone();
         change(&mut request);
         let mut client =
             CosignersClient::with_interceptor(self.node.channel.clone(), self.pass.clone());
-        client.cosign(request).await.unwrap().into_inner().answer.unwrap()
+        client.cosign(request).await.unwrap().into_inner().reply.unwrap()
     }
 
-    async fn refusal(&self, change: impl FnOnce(&mut internal::CosignRequest)) -> Reason {
-        match self.ask(change).await {
-            Answer::Refusal(refusal) => refusal.reason(),
-            Answer::Cosigned(_) => panic!("it was cosigned"),
+    async fn rejection(&self, change: impl FnOnce(&mut internal::CosignRequest)) -> Reason {
+        match self.query(change).await {
+            Reply::Rejection(rejection) => rejection.reason(),
+            Reply::Cosigned(_) => panic!("it was cosigned"),
         }
     }
 
     /// The signer whose cosignature is requested.
     async fn signer(&self) -> KnownSigner {
-        let asked = self.node.status().await.unwrap().node.unwrap();
-        let key = node_key(NodeId(asked.node_id));
+        let requested = self.node.status().await.unwrap().node.unwrap();
+        let key = node_key(NodeId(requested.node_id));
         let entity = NodeEntity::decode(&directory_entity(&self.node, key).await).unwrap();
-        let name = cosigner_name(&asked.cluster_domain, &entity.name);
+        let name = cosigner_name(&requested.cluster_domain, &entity.name);
         KnownSigner { name, public_key: entity.public_key }
     }
 }
@@ -224,14 +224,14 @@ async fn voter_cosigns_only_its_own_history() {
     let earlier = fresh_note(&node, vault).await.checkpoint().unwrap();
     node.put_with_retry(vault, "key", b"now").await;
     let tip = fresh_note(&node, vault).await.checkpoint().unwrap();
-    let asking = CosignCase::of(&cluster, vault, &tip).await;
+    let requesting = CosignCase::of(&cluster, vault, &tip).await;
     let before = now_seconds();
-    let cosigned = async || match asking.ask(|_| {}).await {
-        Answer::Cosigned(cosigned) => Ok(cosigned),
-        Answer::Refusal(refusal) => Err(refusal),
+    let cosigned = async || match requesting.query(|_| {}).await {
+        Reply::Cosigned(cosigned) => Ok(cosigned),
+        Reply::Rejection(rejection) => Err(rejection),
     };
     let cosigned = eventually("the tip is cosigned", cosigned).await;
-    let signer = asking.signer().await;
+    let signer = requesting.signer().await;
     let line = signer.cosignature_line(&tip, cosigned.time, &cosigned.signature);
     assert!(line.is_some(), "the cosignature verifies");
     assert!((before - 1..=now_seconds()).contains(&cosigned.time), "{}", cosigned.time);
@@ -249,17 +249,17 @@ async fn voter_cosigns_only_its_own_history() {
         (|request| request.size = u64::MAX, Reason::Behind),
     ];
     for (change, reason) in changes {
-        assert_eq!(asking.refusal(change).await, reason);
+        assert_eq!(requesting.rejection(change).await, reason);
     }
     let name = "ledger_signing_contradictions_total";
     assert_eq!(cluster.metric(0, name).await, 0.0);
     let forged = Digest([9; 32]);
-    let fork = asking.refusal(|request| request.root = forged.0.to_vec()).await;
+    let fork = requesting.rejection(|request| request.root = forged.0.to_vec()).await;
     assert_eq!(fork, Reason::Contradiction);
     assert_eq!(cluster.metric(0, name).await, 1.0, "it raises an alarm");
     // A smaller size is a valid but outdated state of the log.
     assert!(earlier.size < tip.size, "{earlier:?} {tip:?}");
-    let outdated = asking.refusal(|request| {
+    let outdated = requesting.rejection(|request| {
         (request.size, request.root) = (earlier.size, earlier.root.0.to_vec());
     });
     assert_eq!(outdated.await, Reason::Outdated);
@@ -273,12 +273,12 @@ async fn checkpoint_without_quorum_is_not_served() {
     let node = cluster.node(0);
     node.put_with_retry(vault, "key", b"value").await;
     let request = v1::GetCheckpointRequest { fresh: true, ..about(vault) };
-    let refused = async || match node.ledger().get_checkpoint(request).await {
-        Ok(answer) => panic!("one node made {:?}", answer.into_inner()),
+    let rejected = async || match node.ledger().get_checkpoint(request).await {
+        Ok(reply) => panic!("one node made {:?}", reply.into_inner()),
         Err(status) if why(&status).1 == "NOT_COSIGNED" => Ok(status),
         Err(status) => Err(status),
     };
-    let status = eventually("the checkpoint request fails with NOT_COSIGNED", refused).await;
+    let status = eventually("the checkpoint request fails with NOT_COSIGNED", rejected).await;
     assert_eq!(status.code(), Code::Unavailable);
     assert!(status.message().contains("1 voters"), "{}", status.message());
     // Requests without proofs are served.

@@ -10,8 +10,8 @@ use super::points::Points;
 use super::vaults::leaders_are_spread;
 
 #[track_caller]
-fn assert_gone<T>(answer: Result<T, Status>, reason: &str) -> Status {
-    assert_rejected(answer, Code::NotFound, reason)
+fn assert_gone<T>(reply: Result<T, Status>, reason: &str) -> Status {
+    assert_rejected(reply, Code::NotFound, reason)
 }
 
 /// Asserts that every kind of access to a vault fails with this reason.
@@ -21,7 +21,7 @@ pub(crate) async fn is_rejected(node: &Node, vault: VaultRef, reason: &str) {
     let list = v1::ListEntitiesRequest { consistency: Linearizable.into(), ..about(vault) };
     let block = v1::GetBlockRequest { height: 1, ..about(vault) };
     let watch = v1::WatchBlocksRequest { start_height: 1, ..about(vault) };
-    for answer in [
+    for reply in [
         node.put(vault, "late", b"1").await.map(drop),
         node.read(vault, "a").await.map(drop),
         node.reads().read(read).await.map(drop),
@@ -32,7 +32,7 @@ pub(crate) async fn is_rejected(node: &Node, vault: VaultRef, reason: &str) {
         node.admin().get_vault(naming(vault)).await.map(drop),
         node.ledger().get_checkpoint(naming(vault)).await.map(drop),
     ] {
-        assert_gone(answer, reason);
+        assert_gone(reply, reason);
     }
 }
 
@@ -59,8 +59,8 @@ pub(crate) async fn listed(
 ) -> Vec<(i64, v1::VaultStatus)> {
     let namespace_id = Some(namespace.into());
     let request = v1::ListVaultsRequest { namespace_id, include_deleted, ..Default::default() };
-    let answer = node.admin().list_vaults(request).await.unwrap().into_inner();
-    let vaults = answer.vaults.iter();
+    let reply = node.admin().list_vaults(request).await.unwrap().into_inner();
+    let vaults = reply.vaults.iter();
     vaults.map(|vault| (vault.vault_id.unwrap().id, vault.status())).collect()
 }
 
@@ -141,8 +141,8 @@ async fn rejections_have_reasons(node: &Node, namespace: NamespaceId) {
 
 async fn namespaces(node: &Node, include_deleted: bool) -> Vec<(String, v1::NamespaceStatus)> {
     let request = v1::ListNamespacesRequest { include_deleted, ..Default::default() };
-    let answer = node.admin().list_namespaces(request).await.unwrap().into_inner();
-    answer.namespaces.into_iter().map(|one| (one.name.clone(), one.status())).collect()
+    let reply = node.admin().list_namespaces(request).await.unwrap().into_inner();
+    reply.namespaces.into_iter().map(|one| (one.name.clone(), one.status())).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -154,8 +154,8 @@ async fn namespace_deletion_requires_no_vaults_and_frees_name() {
     nodes[0].put(own, "a", b"1").await.unwrap();
     for node in &nodes {
         rejections_have_reasons(node, namespace).await;
-        let refused = delete_namespace(node, namespace).await;
-        let status = assert_rejected(refused, Code::FailedPrecondition, "NAMESPACE_NOT_EMPTY");
+        let rejected = delete_namespace(node, namespace).await;
+        let status = assert_rejected(rejected, Code::FailedPrecondition, "NAMESPACE_NOT_EMPTY");
         assert_eq!(facts_of(&status)["vaults"], "1");
     }
     nodes[2].put(own, "b", b"1").await.unwrap();
@@ -241,8 +241,8 @@ async fn deleted_vault_is_rejected_by_node_with_stale_metadata() {
         let (key, consistency) = ("a".to_owned(), Eventual.into());
         let request = v1::ReadRequest { key, consistency, ..about(vault) };
         let what = "the node with stale metadata rejects local reads";
-        let is_rejected = |answer: &Result<_, Status>| {
-            answer.as_ref().is_err_and(|status| why(status).1 == "VAULT_DELETED")
+        let is_rejected = |reply: &Result<_, Status>| {
+            reply.as_ref().is_err_and(|status| why(status).1 == "VAULT_DELETED")
         };
         until(what, async || node.reads().read(request.clone()).await, is_rejected)
             .await

@@ -113,8 +113,8 @@ fn settings_ignore_cli_environment_variables() {
     assert!(names.contains(&"LEDGER_ENDPOINTS".to_owned()), "{names:?}");
     let environment: Vec<(&str, &str)> = names.iter().map(|name| (name.as_str(), "1")).collect();
     let output = print_settings(&environment, &[]);
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && said.is_empty(), "{said}");
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && printed.is_empty(), "{printed}");
 }
 
 /// The script that populates the image creates the CLI's aliases and strips debug information.

@@ -192,7 +192,7 @@ async fn full_disk_transfers_leadership_without_crash() {
     cluster.servers[victim].resume().unwrap();
     // It may not be ready: its replica of `_system` falls behind with the next entry.
     let full = format!("the disk is full on node {victim}");
-    Operator::of(&cluster).eventually_says("ledger-admin cluster-status", 10, &full).await;
+    Operator::of(&cluster).eventually_reports("ledger-admin cluster-status", 10, &full).await;
 
     disks[victim].clear();
     eventually("the node catches up", async || {

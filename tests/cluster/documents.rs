@@ -84,7 +84,7 @@ impl Shell {
     }
 
     /// Runs a command line that must exit with this code, and returns its output.
-    fn says(&self, line: &str, code: i32) -> String {
+    fn reports(&self, line: &str, code: i32) -> String {
         let output = self.command(line).output().unwrap();
         let complaint = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(code), "{line}: {complaint}");
@@ -117,7 +117,7 @@ fn forge(folder: &Path) {
 fn run_all(shell: &Shell, cluster: &Cluster) -> usize {
     let addresses = cluster.addresses();
     let address = &addresses[0];
-    let status = shell.says("ledger-cli status -o json", 0);
+    let status = shell.reports("ledger-cli status -o json", 0);
     let status: serde_json::Value = serde_json::from_str(&status).unwrap();
     let cluster_id = status["nodes"][0]["cluster"].as_str().unwrap();
     let mut count = 0;
@@ -156,8 +156,8 @@ fn run_all(shell: &Shell, cluster: &Cluster) -> usize {
         }
         let code = if line.text.contains("forged.proof") { 2 } else { 0 };
         // Commands before this one may have moved leaders.
-        shell.says("ledger-admin cluster-status --wait-healthy 1m", 0);
-        shell.says(&line.shell(&placeholders).replace(" /data/", " data/"), code);
+        shell.reports("ledger-admin cluster-status --wait-healthy 1m", 0);
+        shell.reports(&line.shell(&placeholders).replace(" /data/", " data/"), code);
         count += 1;
     }
     count
@@ -173,7 +173,7 @@ async fn documented_commands_run_as_written() {
         "ledger-cli put -n acme -v 1 --key colour --value blue",
         "ledger-cli --trust-on-first-use trust export cluster.trust",
     ] {
-        shell.says(line, 0);
+        shell.reports(line, 0);
     }
     let count = run_all(&shell, &cluster);
     assert!(count > 45, "only {count} commands ran");
@@ -187,7 +187,7 @@ async fn documented_commands_run_as_written() {
         ("ledger-cli snapshot restore bar.tar.gz -n acme --as bar", "restoring"),
     ] {
         let output = on_terminal(&shell.command(line)).output().unwrap();
-        let said = String::from_utf8(output.stdout).unwrap();
-        assert!(output.status.success() && said.contains(&format!(": {doing}")), "{line}: {said}");
+        let printed = String::from_utf8(output.stdout).unwrap();
+        assert!(output.status.success() && printed.contains(&format!(": {doing}")), "{line}: {printed}");
     }
 }

@@ -23,14 +23,14 @@ pub(super) const MOVES_TIME_MAX: Duration = Duration::from_secs(240);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Like `eventually`, with a longer timeout for replica placement.
-pub(super) async fn placed<T, F>(what: &str, mut ask: impl FnMut() -> F) -> T
+pub(super) async fn placed<T, F>(what: &str, mut query: impl FnMut() -> F) -> T
 where
     F: Future<Output = Result<T, String>>,
 {
     let begun = Instant::now();
     loop {
-        match ask().await {
-            Ok(answer) => return answer,
+        match query().await {
+            Ok(reply) => return reply,
             Err(error) => assert!(begun.elapsed() < MOVES_TIME_MAX, "{what}: {error}"),
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -104,8 +104,8 @@ async fn verifier(cluster: &Cluster, bundle: &std::path::Path) -> Client {
 
 async fn assert_verified(client: &Client, vault: VaultRef) {
     let keys = [StateKey::entity("kept")];
-    let answer = client.verified_get(vault, &keys, VerifiedOptions::default()).await;
-    answer.unwrap_or_else(|error| panic!("failed to verify the first write: {error}"));
+    let reply = client.verified_get(vault, &keys, VerifiedOptions::default()).await;
+    reply.unwrap_or_else(|error| panic!("failed to verify the first write: {error}"));
 }
 
 async fn replace_initial_members(cluster: &mut Cluster) {
@@ -118,8 +118,8 @@ async fn replace_initial_members(cluster: &mut Cluster) {
     let may_leave = || async { tool.try_json(&format!("{leave} --dry-run")) };
     placed("the newcomers may get replicas", may_leave).await;
     tool.json(&format!("{leave} --yes --wait"));
-    for mut founder in cluster.servers.drain(..2) {
-        assert!(founder.wait_exit(WAIT_MAX).await.unwrap().success());
+    for mut initial_member in cluster.servers.drain(..2) {
+        assert!(initial_member.wait_exit(WAIT_MAX).await.unwrap().success());
     }
     wait_three_voters(&client, &["1", "2"]).await;
 }
@@ -338,19 +338,19 @@ async fn lost_node_replicas_are_replaced() {
 async fn impossible_cluster_changes_are_rejected_with_reason() {
     let cluster = Cluster::start_with(3, &[SPEED]).await;
     let tool = Tool::of(&cluster);
-    let refusals = [
+    let rejections = [
         ("node decommission 0 --yes", "lower it first with `cluster set replication-factor`"),
         ("node drain 0 1 2", "cannot remove the last active node"),
         ("cluster set replication-factor 4", "must be odd"),
         ("cluster set replication-factor 5", "3 nodes would remain"),
     ];
-    for (line, expected) in refusals {
-        let said = tool.fails(line, 1);
-        assert!(said.contains("CHANGE_REFUSED") && said.contains(expected), "{line}: {said}");
+    for (line, expected) in rejections {
+        let output = tool.fails(line, 1);
+        assert!(output.contains("CHANGE_REFUSED") && output.contains(expected), "{line}: {output}");
     }
-    tool.refuses("node drain 7", 64, &["no node is named 7; known nodes: 0, 1, 2"]);
-    tool.refuses("node drain zone:east", 64, &["no node has a zone"]);
-    tool.refuses("node decommission 0", 64, &["confirm with --yes"]);
+    tool.rejects("node drain 7", 64, &["no node is named 7; known nodes: 0, 1, 2"]);
+    tool.rejects("node drain zone:east", 64, &["no node has a zone"]);
+    tool.rejects("node decommission 0", 64, &["confirm with --yes"]);
 
     let listed = placed("nodes are listed", || async { tool.try_json("node list") }).await;
     let names: Vec<&Value> =

@@ -34,7 +34,7 @@ pub(super) async fn move_to(client: &Client, vaults: &[VaultRef], shard: ShardId
     let moved = eventually("the vaults move", async || {
         let moved = client.move_vaults(vaults, shard, false, Some(PAUSE_MAX_MS)).await;
         let moved = moved.map_err(|error| error.to_string())?;
-        moved.obstacle.map_or(Ok(moved.duration_ms), Err)
+        moved.blocker.map_or(Ok(moved.duration_ms), Err)
     });
     moved.await
 }
@@ -46,10 +46,10 @@ async fn count(node: Node, vault: VaultRef, mut stop: mpsc::Receiver<()>) -> u64
         sequence += 1;
         let set = set("counter", sequence.to_string().as_bytes());
         let write = sequenced_write(vault, "counter", sequence, set);
-        let answer = eventually("the counter is written", async || {
+        let reply = eventually("the counter is written", async || {
             node.writes().write(write.clone()).await.map(tonic::Response::into_inner)
         });
-        match answer.await.result {
+        match reply.await.result {
             Some(v1::write_response::Result::Success(done)) => {
                 assert_eq!(done.assigned_sequence, sequence);
             }
@@ -129,14 +129,14 @@ async fn vault_move_resumes_or_aborts_at_every_step() {
     points.set("").await;
     let [here, there] = [STEPS.len() % 2, (STEPS.len() + 1) % 2].map(|number| shards[number]);
     points.set("handover::confirm=return").await;
-    let refused = client.move_vaults(&[vault], there, false, Some(PAUSE_MAX_MS)).await.unwrap();
-    let obstacle = refused.obstacle.clone().expect("no node confirms");
-    assert!(refused.shard == here && obstacle.contains("did not confirm"), "{obstacle}");
+    let rejected = client.move_vaults(&[vault], there, false, Some(PAUSE_MAX_MS)).await.unwrap();
+    let blocker = rejected.blocker.clone().expect("no node confirms");
+    assert!(rejected.shard == here && blocker.contains("did not confirm"), "{blocker}");
     // Here the vault is already released, and `_system` returns it to the source shard.
     points.set("handover::confirm_released=return").await;
     let kept = client.move_vaults(&[vault], there, false, Some(PAUSE_MAX_MS)).await.unwrap();
-    assert_eq!((kept.shard, kept.owner_epoch), (here, refused.owner_epoch + 2));
-    assert!(kept.obstacle.is_some());
+    assert_eq!((kept.shard, kept.owner_epoch), (here, rejected.owner_epoch + 2));
+    assert!(kept.blocker.is_some());
     points.set("").await;
 
     let tool = Tool::of(&cluster);
@@ -146,7 +146,7 @@ async fn vault_move_resumes_or_aborts_at_every_step() {
     assert_eq!((&planned["shard"], planned.get("blocker")), (&here.0.into(), Some(&().into())));
     let moved = tool.json(&format!("vault move {name} --shard {there} {slow}"));
     assert_eq!(moved["shard"], there.0, "{moved:#}");
-    tool.refuses(&format!("shard remove {there}"), 64, &["--into"]);
+    tool.rejects(&format!("shard remove {there}"), 64, &["--into"]);
     stop.send(()).await.unwrap();
     let last = tokio::time::timeout(Duration::from_secs(30), counting).await.unwrap().unwrap();
     let counted = cluster.node(0).read(vault, "counter").await.unwrap();
@@ -192,11 +192,11 @@ async fn shard_split_and_merge_under_load() {
     cluster.level(&vaults).await;
     assert_held(&cluster.replicas(), &acknowledged).await;
     assert_eq!(client.shard_vaults(ShardId(1)).await.unwrap(), all);
-    tool.refuses("shard remove 1 --into 2", 1, &["CHANGE_REFUSED", "shard 2"]);
+    tool.rejects("shard remove 1 --into 2", 1, &["CHANGE_REFUSED", "shard 2"]);
     let gone = client.move_vaults(&all[..1], ShardId(2), false, None).await.map(drop);
     let unknown = client.remove_shard(ShardId(99)).await.map(drop);
-    for (refused, shard) in [(gone, "2"), (unknown, "99")] {
-        let Err(ClientError::Server(error)) = &refused else { panic!("{refused:?}") };
+    for (rejected, shard) in [(gone, "2"), (unknown, "99")] {
+        let Err(ClientError::Server(error)) = &rejected else { panic!("{rejected:?}") };
         assert_eq!(error.reason, Reason::ChangeRejected);
         let details = ["obstacle", "group"].map(|name| error.metadata[name].as_str());
         assert_eq!(details, ["UNKNOWN_SHARD", shard]);

@@ -5,14 +5,14 @@ use ledger::transport::forwarding_proof::MemberPass;
 use ledger_client::{ClientConfig, ClientGuard};
 use ledger_proto::convert::ids::{CLIENT_SECRET, guarded_client};
 use ledger_proto::internal;
-use ledger_proto::internal::cosign_response::Answer;
+use ledger_proto::internal::cosign_response::Reply;
 use ledger_proto::internal::cosigners_client::CosignersClient;
 use ledger_proto::internal::peer_client::PeerClient;
 
 use ledger_proto::v1::write_response::Result as Written;
 use ledger_proto::v1::write_stream_response::Result as Streamed;
 use ledger_types::limits::{
-    ANSWER_BYTES_DEFAULT, ANSWER_BYTES_MAX, DATA_STREAMS_PER_NODE_MAX, PAGE_ITEMS_MAX,
+    RESPONSE_BYTES_DEFAULT, RESPONSE_BYTES_MAX, DATA_STREAMS_PER_NODE_MAX, PAGE_ITEMS_MAX,
     WATCHES_PER_NODE_MAX,
 };
 use tokio::sync::mpsc;
@@ -57,16 +57,16 @@ async fn watches_and_streams_are_limited_per_client() {
     }
     // Another connection is still the same client.
     let again = cluster.node(0);
-    let refused = again.reads().watch_blocks(blocks).await.unwrap_err();
-    assert_limited(&refused, "TOO_MANY_WATCHES", "watches_per_client_max", watches_max);
+    let rejected = again.reads().watch_blocks(blocks).await.unwrap_err();
+    assert_limited(&rejected, "TOO_MANY_WATCHES", "watches_per_client_max", watches_max);
     let mut streams = Vec::new();
     for _ in 0..streams_max {
         let (requests, outgoing) = mpsc::channel::<v1::WriteStreamRequest>(1);
         let outgoing = ReceiverStream::new(outgoing);
         streams.push((requests, node.ledger().write_stream(outgoing).await.unwrap()));
     }
-    let refused = again.ledger().write_stream(tokio_stream::pending()).await.unwrap_err();
-    assert_limited(&refused, "TOO_MANY_STREAMS", "data_streams_per_client_max", streams_max);
+    let rejected = again.ledger().write_stream(tokio_stream::pending()).await.unwrap_err();
+    assert_limited(&rejected, "TOO_MANY_STREAMS", "data_streams_per_client_max", streams_max);
     // Write streams do not lock out the other kinds, which share a second pool.
     let mut reflections = Vec::new();
     for _ in 0..streams_max {
@@ -74,11 +74,11 @@ async fn watches_and_streams_are_limited_per_client() {
         reflections
             .push((requests, reflection(&node, ReceiverStream::new(outgoing)).await.unwrap()));
     }
-    let refused = again.ledger().export_bulk(naming(vault)).await.unwrap_err();
-    assert_limited(&refused, "TOO_MANY_STREAMS", "data_streams_per_client_max", streams_max);
-    let (_asks, outgoing) = mpsc::channel(1);
-    let refused = reflection(&again, ReceiverStream::new(outgoing)).await.unwrap_err();
-    assert_limited(&refused, "TOO_MANY_STREAMS", "data_streams_per_client_max", streams_max);
+    let rejected = again.ledger().export_bulk(naming(vault)).await.unwrap_err();
+    assert_limited(&rejected, "TOO_MANY_STREAMS", "data_streams_per_client_max", streams_max);
+    let (_requests, outgoing) = mpsc::channel(1);
+    let rejected = reflection(&again, ReceiverStream::new(outgoing)).await.unwrap_err();
+    assert_limited(&rejected, "TOO_MANY_STREAMS", "data_streams_per_client_max", streams_max);
 
     // A closed watch can be replaced.
     drop(watches.pop());
@@ -114,36 +114,36 @@ async fn client_posing_as_node_is_rate_limited() {
     let write = |number: usize| write_request(vault, vec![set(&format!("k{number}"), b"1")]);
     let made_up = forged_token();
     for pass in ["1", "1.1.1.x", made_up.as_str()] {
-        let mut refused = None;
+        let mut rejected = None;
         // Far more than one second's quota, sent in less than the time that it would take.
         for number in 0..1000 {
             if let Err(status) = node.writes().write(posing(write(number), pass)).await {
-                refused = Some(status);
+                rejected = Some(status);
                 break;
             }
         }
-        let refused = refused.expect("the client is rate-limited");
-        assert_limited(&refused, "RATE_LIMITED", "namespace_operations_per_second", 50);
+        let rejected = rejected.expect("the client is rate-limited");
+        assert_limited(&rejected, "RATE_LIMITED", "namespace_operations_per_second", 50);
     }
 }
 
 /// Cosign requests in progress.
-type Questions = JoinSet<Result<Response<internal::CosignResponse>, Status>>;
+type Probes = JoinSet<Result<Response<internal::CosignResponse>, Status>>;
 
-/// Concurrently requests cosignatures for `questions` vaults that do not exist.
+/// Concurrently requests cosignatures for `probes` vaults that do not exist.
 pub(super) async fn request_cosignatures_for_missing_vaults(
     node: &Node,
     pass: &MemberPass,
-    questions: u64,
-) -> Result<Questions, Status> {
+    probes: u64,
+) -> Result<Probes, Status> {
     let mut peer = PeerClient::new(node.channel.clone());
     let probe = peer.probe(internal::ProbeRequest::default()).await?.into_inner();
     let first = 1_000_000_000 + u64::from(rand::random::<u32>());
-    let mut asking = JoinSet::new();
-    for number in 0..questions {
-        let question = internal::CosignRequest {
+    let mut requesting = JoinSet::new();
+    for number in 0..probes {
+        let inquiry = internal::CosignRequest {
             cluster_id: probe.cluster_id.clone(),
-            store_id: probe.founder.as_ref().unwrap().store_id.clone(),
+            store_id: probe.initial_member.as_ref().unwrap().store_id.clone(),
             group: 1,
             namespace: first + number,
             vault: number,
@@ -152,9 +152,9 @@ pub(super) async fn request_cosignatures_for_missing_vaults(
             root: vec![1; 32],
         };
         let mut cosigners = CosignersClient::with_interceptor(node.channel.clone(), pass.clone());
-        asking.spawn(async move { cosigners.cosign(question).await });
+        requesting.spawn(async move { cosigners.cosign(inquiry).await });
     }
-    Ok(asking)
+    Ok(requesting)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -163,12 +163,12 @@ async fn cosign_requests_for_missing_vaults_leave_no_state() {
     let watched = async || cluster.metric(0, "ledger_vaults_watched").await;
     let before = watched().await;
     let pass = member_pass(&cluster, &cluster.servers[0].address()).await;
-    let mut asking =
+    let mut requesting =
         request_cosignatures_for_missing_vaults(&cluster.node(0), &pass, 500).await.unwrap();
-    while let Some(answer) = asking.join_next().await {
+    while let Some(reply) = requesting.join_next().await {
         // Whichever way it is rejected, the request leaves no state behind.
-        if let Ok(answer) = answer.unwrap() {
-            assert!(matches!(answer.into_inner().answer, Some(Answer::Refusal(_))));
+        if let Ok(reply) = reply.unwrap() {
+            assert!(matches!(reply.into_inner().reply, Some(Reply::Rejection(_))));
         }
     }
     until("no waiter is left for the missing vaults", watched, |now| *now <= before).await;
@@ -196,8 +196,8 @@ impl Writer<'_> {
     }
 
     async fn write(&self, node: &Node, sequence: u64) -> Result<(), Status> {
-        let answer = node.writes().write(self.show(self.numbered(sequence))).await?;
-        let result = answer.into_inner().result;
+        let reply = node.writes().write(self.show(self.numbered(sequence))).await?;
+        let result = reply.into_inner().result;
         assert!(matches!(result, Some(Written::Success(_))), "{result:?}");
         Ok(())
     }
@@ -221,28 +221,28 @@ async fn client_secret_protects_sequence_from_other_clients() {
     let vault = cluster.vaults("shared", 1).await[0];
     let id = guarded_client("engine-1", b"of the engine alone");
     let owner = Writer { vault, id: &id, secret: Some("of the engine alone") };
-    let strangers = [None, Some("something else"), Some(id.as_str())];
+    let outsiders = [None, Some("something else"), Some(id.as_str())];
     let (code, reason) = (Code::PermissionDenied, "WRONG_CLIENT_SECRET");
     // Through the leader and through nodes that forward the requests.
     for (node, sequence) in cluster.nodes().iter().zip([1, 4, 7]) {
         owner.write(node, sequence).await.unwrap();
-        for secret in strangers {
-            let stranger = Writer { vault, id: &id, secret };
-            assert_rejected(stranger.write(node, sequence + 1).await, code, reason);
-            assert_rejected(stranger.import(node, sequence + 1).await, code, reason);
+        for secret in outsiders {
+            let outsider = Writer { vault, id: &id, secret };
+            assert_rejected(outsider.write(node, sequence + 1).await, code, reason);
+            assert_rejected(outsider.import(node, sequence + 1).await, code, reason);
             let keyed = write_request(vault, vec![set("evil", b"1")]);
             let keyed = v1::WriteRequest { client_id: client_id(&id), ..keyed };
-            assert_rejected(node.writes().write(stranger.show(keyed)).await, code, reason);
-            match stranger.stream(node, sequence + 1).await {
-                Streamed::Refusal(refusal) => assert_eq!(refusal.reason, reason),
-                Streamed::Answer(answer) => panic!("{answer:?}"),
+            assert_rejected(node.writes().write(outsider.show(keyed)).await, code, reason);
+            match outsider.stream(node, sequence + 1).await {
+                Streamed::Rejection(rejection) => assert_eq!(rejection.reason, reason),
+                Streamed::Reply(reply) => panic!("{reply:?}"),
             }
         }
         // The owner's sequence is intact.
-        let Streamed::Answer(answer) = owner.stream(node, sequence + 1).await else {
+        let Streamed::Reply(reply) = owner.stream(node, sequence + 1).await else {
             panic!("the owner was rejected")
         };
-        assert!(matches!(answer.result, Some(Written::Success(_))), "{answer:?}");
+        assert!(matches!(reply.result, Some(Written::Success(_))), "{reply:?}");
         assert_eq!(owner.import(node, sequence + 2).await.unwrap(), sequence + 2);
     }
     assert_eq!(cluster.node(0).read(vault, "evil").await.unwrap(), None);
@@ -260,9 +260,9 @@ async fn rust_client_guards_its_id_by_default(cluster: &Cluster, vault: VaultRef
     let client = Client::connect(config.clone()).await.unwrap();
     let operation = ledger_types::Operation::DeleteEntity { key: "k".to_owned() };
     client.write(vault, vec![operation.clone()]).await.unwrap();
-    let stranger = Writer { vault, id: client.client_id(), secret: None };
-    let refused = stranger.write(&cluster.node(0), 2).await;
-    assert_rejected(refused, Code::PermissionDenied, "WRONG_CLIENT_SECRET");
+    let outsider = Writer { vault, id: client.client_id(), secret: None };
+    let rejected = outsider.write(&cluster.node(0), 2).await;
+    assert_rejected(rejected, Code::PermissionDenied, "WRONG_CLIENT_SECRET");
     let receipt = client.write(vault, vec![operation.clone()]).await.unwrap();
     assert_eq!(receipt.sequence, 2);
 
@@ -322,20 +322,20 @@ async fn responses_fit_default_client_size_limit() {
         let consistency = v1::ReadConsistency::Linearizable.into();
         let batch = v1::BatchReadRequest { keys, consistency, ..about(vault) };
         let block = v1::GetBlockRequest { height, ..about(vault) };
-        for answer in [
+        for reply in [
             reads.batch_read(batch.clone()).await.map(drop),
             reads.get_block(block).await.map(drop),
         ] {
-            let status = assert_rejected(answer, Code::ResourceExhausted, "ANSWER_TOO_LARGE");
+            let status = assert_rejected(reply, Code::ResourceExhausted, "ANSWER_TOO_LARGE");
             let facts = facts_of(&status);
             assert_eq!(facts["limit"], "x-ledger-answer-bytes-max");
-            assert_eq!(facts["max"], ANSWER_BYTES_DEFAULT.to_string());
+            assert_eq!(facts["max"], RESPONSE_BYTES_DEFAULT.to_string());
             assert!(status.get_details_retry_info().is_none(), "the error must not be retryable");
         }
-        let mut reads = reads.max_decoding_message_size(ANSWER_BYTES_MAX);
+        let mut reads = reads.max_decoding_message_size(RESPONSE_BYTES_MAX);
         let all = reads.batch_read(taking(batch, 8 * VALUE_BYTES)).await.unwrap().into_inner();
         assert_eq!(all.results.len(), VALUES);
-        let block = reads.get_block(taking(block, ANSWER_BYTES_MAX)).await.unwrap().into_inner();
+        let block = reads.get_block(taking(block, RESPONSE_BYTES_MAX)).await.unwrap().into_inner();
         assert_eq!(block.block.unwrap().transactions.len(), 1);
     }
 }
@@ -364,7 +364,7 @@ mod held {
         let ended = silent.into_inner().message().await;
         assert_rejected(ended, Code::ResourceExhausted, "IDLE_STREAM");
         assert_rejected(importing.message().await, Code::ResourceExhausted, "IDLE_STREAM");
-        let (_asks, outgoing) = mpsc::channel(1);
+        let (_requests, outgoing) = mpsc::channel(1);
         let mut silent = reflection(&node, ReceiverStream::new(outgoing)).await.unwrap();
         assert_eq!(
             silent.message().await.unwrap(),
@@ -418,18 +418,18 @@ mod held {
         let begun = Instant::now();
         past(calm).await.expect("the other namespace is not blocked");
         assert!(begun.elapsed() < 2 * WORK, "{:?}", begun.elapsed());
-        let (mut read, mut refused) = (0, Vec::new());
-        while let Some(answer) = reading.join_next().await {
-            match answer.unwrap() {
+        let (mut read, mut rejected) = (0, Vec::new());
+        while let Some(reply) = reading.join_next().await {
+            match reply.unwrap() {
                 Ok(_) => read += 1,
-                Err(status) => refused.push(status),
+                Err(status) => rejected.push(status),
             }
         }
-        assert!(read >= at_once && !refused.is_empty(), "{read} {refused:?}");
+        assert!(read >= at_once && !rejected.is_empty(), "{read} {rejected:?}");
         let limit = "past_reads_per_namespace_max";
-        refused.iter().for_each(|status| assert_limited(status, "OVERLOADED", limit, at_once));
+        rejected.iter().for_each(|status| assert_limited(status, "OVERLOADED", limit, at_once));
         let counted = cluster.metric(0, "ledger_requests_rate_limited_total").await;
-        assert!(counted >= refused.len() as f64, "{counted} of {}", refused.len());
+        assert!(counted >= rejected.len() as f64, "{counted} of {}", rejected.len());
         // The busy namespace is charged for the time that its reads took; the other one is not.
         points.set("").await;
         let rate = node.info().await.namespace_operations_per_second as usize;

@@ -32,19 +32,19 @@ async fn assert_alike(replicas: &[Replica], tips: &BTreeMap<VaultRef, Tip>) {
 /// A vault's signed checkpoint of all blocks up to `tip`: its text, and the names of the cosigning nodes.
 async fn checkpoint(
     cluster: &Cluster,
-    ask: usize,
+    query: usize,
     vault: VaultRef,
     tip: Tip,
 ) -> (String, Vec<String>) {
     let size = tip.height + 1;
     let request = v1::GetCheckpointRequest { min_size: Some(size), fresh: true, ..about(vault) };
-    let answer = eventually("the vault's leader signs", || async {
-        cluster.node(ask).ledger().get_checkpoint(request).await
+    let reply = eventually("the vault's leader signs", || async {
+        cluster.node(query).ledger().get_checkpoint(request).await
     })
     .await
     .into_inner();
-    assert_eq!(answer.size, size, "vault {vault}");
-    let note = String::from_utf8(answer.note).unwrap();
+    assert_eq!(reply.size, size, "vault {vault}");
+    let note = String::from_utf8(reply.note).unwrap();
     let (text, signatures) = note.split_once("\n\n").expect("a note has signatures");
     let origin = format!("/ns/{}/vault/{}/0", vault.namespace, vault.vault);
     assert!(text.lines().next().is_some_and(|line| line.ends_with(&origin)), "{note}");
@@ -54,12 +54,12 @@ async fn checkpoint(
 }
 
 /// A client's last sequence number, as the vault's leader returns it.
-async fn sequence(cluster: &Cluster, ask: usize, vault: VaultRef, client: &str) -> u64 {
+async fn sequence(cluster: &Cluster, query: usize, vault: VaultRef, client: &str) -> u64 {
     let request = v1::GetClientStateRequest { client_id: client_id(client), ..about(vault) };
-    let answer = eventually("the vault's leader responds", || async {
-        cluster.node(ask).reads().get_client_state(request.clone()).await
+    let reply = eventually("the vault's leader responds", || async {
+        cluster.node(query).reads().get_client_state(request.clone()).await
     });
-    answer.await.into_inner().last_committed_sequence
+    reply.await.into_inner().last_committed_sequence
 }
 
 /// Asserts that every node signs the same block log and has the same sequence number of the client once it leads. Each
@@ -69,19 +69,19 @@ async fn assert_leaders_agree(
     tips: &BTreeMap<VaultRef, Tip>,
     client_id: &str,
 ) {
-    let mut said: BTreeMap<VaultRef, (String, u64)> = BTreeMap::new();
+    let mut output: BTreeMap<VaultRef, (String, u64)> = BTreeMap::new();
     let mut signers: BTreeMap<VaultRef, BTreeSet<String>> = BTreeMap::new();
     for victim in 0..cluster.servers.len() {
         cluster.servers[victim].kill();
         for (&vault, &tip) in tips {
-            let ask = (victim + 1) % cluster.servers.len();
-            let (text, cosigners) = checkpoint(cluster, ask, vault, tip).await;
+            let query = (victim + 1) % cluster.servers.len();
+            let (text, cosigners) = checkpoint(cluster, query, vault, tip).await;
             assert!(!cosigners.is_empty(), "no node cosigned {text}");
             signers.entry(vault).or_default().extend(cosigners);
-            let counted = sequence(cluster, ask, vault, client_id).await;
+            let counted = sequence(cluster, query, vault, client_id).await;
             assert!(counted > 0, "vault {vault} has forgotten its client");
             let found = (text, counted);
-            assert_eq!(said.entry(vault).or_insert(found.clone()), &found, "vault {vault}");
+            assert_eq!(output.entry(vault).or_insert(found.clone()), &found, "vault {vault}");
         }
         cluster.resume(victim).await;
     }

@@ -92,8 +92,8 @@ impl Service<http::Request<Body>> for Recorder {
                 poll_fn(|context| node.poll_ready(context)).await?;
                 node.call(request).await
             };
-            let refused = |error: tonic::transport::Error| Status::unavailable(error.to_string());
-            Ok(passed.await.unwrap_or_else(|error| refused(error).into_http()))
+            let rejected = |error: tonic::transport::Error| Status::unavailable(error.to_string());
+            Ok(passed.await.unwrap_or_else(|error| rejected(error).into_http()))
         })
     }
 }
@@ -193,8 +193,8 @@ async fn forwarded_request_keeps_trace_context_and_deadline() {
         consistency: v1::ReadConsistency::Linearizable.into(),
         ..about(vault)
     };
-    let answer = node.reads().read(traced("read", read.clone(), Some(time))).await.unwrap();
-    assert_eq!(answer.into_inner().value.as_deref(), Some(&b"1"[..]));
+    let reply = node.reads().read(traced("read", read.clone(), Some(time))).await.unwrap();
+    assert_eq!(reply.into_inner().value.as_deref(), Some(&b"1"[..]));
     let arrived = bench.arrived("read", "/ledger.v1.ReadService/Read").await;
     assert_traced(&arrived);
     assert_within(&arrived, time);
@@ -214,9 +214,9 @@ async fn forwarded_request_keeps_trace_context_and_deadline() {
     let write = Some(write_request(vault, vec![set("traced", b"2")]));
     let one = v1::WriteStreamRequest { correlation_id: 1, timeout_ms: 6_000, write };
     let request = traced("streamed", tokio_stream::once(one), None);
-    let mut answers = node.ledger().write_stream(request).await.unwrap().into_inner();
-    let answer = answers.message().await.unwrap().unwrap();
-    assert!(matches!(answer.result, Some(Streamed::Answer(_))), "{answer:?}");
+    let mut replies = node.ledger().write_stream(request).await.unwrap().into_inner();
+    let reply = replies.message().await.unwrap().unwrap();
+    assert!(matches!(reply.result, Some(Streamed::Reply(_))), "{reply:?}");
     let arrived = bench.arrived("streamed", "/ledger.v1.WriteService/Write").await;
     assert_traced(&arrived);
     assert_within(&arrived, Duration::from_secs(6));
@@ -230,8 +230,8 @@ async fn forwarded_stream_keeps_trace_context_and_has_no_deadline() {
 
     let messages = import_of(vault, "traced", 1, "imported", b"");
     let request = traced("import", tokio_stream::iter(messages), None);
-    let answers = node.ledger().import_bulk(request).await.unwrap();
-    assert_eq!(durable_chunk(answers).await.unwrap(), 1);
+    let replies = node.ledger().import_bulk(request).await.unwrap();
+    assert_eq!(durable_chunk(replies).await.unwrap(), 1);
     let arrived = bench.arrived("import", "/ledger.v1.Ledger/ImportBulk").await;
     assert_traced(&arrived);
     assert_eq!(arrived.timeout(), None);

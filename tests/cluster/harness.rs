@@ -122,7 +122,7 @@ impl Cluster {
     pub(crate) fn spare(&self, name: &str) -> ServerSpec {
         let root = self.directory(name);
         let mut spec = process::plan(server_program(), &root, 1).unwrap().remove(0);
-        (spec.name, spec.founders, spec.peers) = (name.to_owned(), 3, self.addresses());
+        (spec.name, spec.initial_members, spec.peers) = (name.to_owned(), 3, self.addresses());
         if harness_enables_authorization() {
             set_join_secret(self.folder.path(), &mut spec);
         }
@@ -455,8 +455,8 @@ impl Node {
     /// The status that the node reports for itself and its shards.
     pub(crate) async fn status(&self) -> Result<v1::GetStatusResponse, String> {
         let request = v1::GetStatusRequest { page_size: Some(10_000), page_token: None };
-        let answer = self.ledger().get_status(request).await;
-        Ok(answer.map_err(|status| status.to_string())?.into_inner())
+        let reply = self.ledger().get_status(request).await;
+        Ok(reply.map_err(|status| status.to_string())?.into_inner())
     }
 
     /// The status that the node reports for each of its shards, including `_system`.
@@ -639,12 +639,12 @@ pub(crate) fn import_of(
 
 /// Reads all responses of an import, and returns the number of the last durable chunk.
 pub(crate) async fn durable_chunk(
-    answers: Response<Streaming<v1::ImportBulkResponse>>,
+    replies: Response<Streaming<v1::ImportBulkResponse>>,
 ) -> Result<u64, Status> {
-    let (mut answers, mut durable) = (answers.into_inner(), 0);
-    while let Some(answer) = answers.message().await? {
-        assert!(answer.durable_chunk >= durable, "{answer:?}");
-        durable = answer.durable_chunk;
+    let (mut replies, mut durable) = (replies.into_inner(), 0);
+    while let Some(reply) = replies.message().await? {
+        assert!(reply.durable_chunk >= durable, "{reply:?}");
+        durable = reply.durable_chunk;
     }
     Ok(durable)
 }
@@ -656,8 +656,8 @@ pub(crate) fn why(status: &Status) -> (Code, String) {
 }
 
 #[track_caller]
-pub(crate) fn assert_rejected<T>(answer: Result<T, Status>, code: Code, reason: &str) -> Status {
-    let Err(status) = answer else {
+pub(crate) fn assert_rejected<T>(reply: Result<T, Status>, code: Code, reason: &str) -> Status {
+    let Err(status) = reply else {
         panic!("expected rejection {reason}, but the request succeeded")
     };
     assert_why(&status, code, reason);
@@ -671,16 +671,16 @@ pub(crate) fn assert_why(status: &Status, code: Code, reason: &str) {
 
 /// Asserts that a height is unavailable, and returns the oldest and newest readable heights.
 #[track_caller]
-pub(crate) fn assert_unavailable<T>(answer: Result<T, Status>) -> (u64, u64) {
-    let status = assert_rejected(answer, Code::FailedPrecondition, "HEIGHT_UNAVAILABLE");
+pub(crate) fn assert_unavailable<T>(reply: Result<T, Status>) -> (u64, u64) {
+    let status = assert_rejected(reply, Code::FailedPrecondition, "HEIGHT_UNAVAILABLE");
     let facts = facts_of(&status);
     (facts["floor"].parse().unwrap(), facts["tip"].parse().unwrap())
 }
 
 /// Asserts that a request is rejected as invalid because of this field.
 #[track_caller]
-pub(crate) fn assert_field<T>(answer: Result<T, Status>, field: &str) {
-    let status = assert_rejected(answer, Code::InvalidArgument, "INVALID_ARGUMENT");
+pub(crate) fn assert_field<T>(reply: Result<T, Status>, field: &str) {
+    let status = assert_rejected(reply, Code::InvalidArgument, "INVALID_ARGUMENT");
     let bad = status.get_details_bad_request().expect("the field is named");
     assert_eq!(bad.field_violations[0].field, field);
 }
@@ -698,17 +698,17 @@ pub(crate) async fn wait_block(replica: &Replica, vault: VaultRef, height: u64) 
 /// Polls until the result satisfies `is_right`, and returns it. Panics with the last result on timeout.
 pub(crate) async fn until<T: Debug, F: Future<Output = T>>(
     what: &str,
-    mut ask: impl FnMut() -> F,
+    mut query: impl FnMut() -> F,
     is_right: impl Fn(&T) -> bool,
 ) -> T {
     let is_right = &is_right;
     eventually(what, move || {
         // Boxed, because otherwise the outer future would reserve space for it twice.
-        let asked = Box::pin(ask());
+        let requested = Box::pin(query());
         async move {
-            match asked.await {
-                answer if is_right(&answer) => Ok(answer),
-                answer => Err(answer),
+            match requested.await {
+                reply if is_right(&reply) => Ok(reply),
+                reply => Err(reply),
             }
         }
     })
@@ -716,15 +716,15 @@ pub(crate) async fn until<T: Debug, F: Future<Output = T>>(
 }
 
 /// Retries until success. Panics with the last error on timeout.
-pub(crate) async fn eventually<T, E, F>(what: &str, mut ask: impl FnMut() -> F) -> T
+pub(crate) async fn eventually<T, E, F>(what: &str, mut query: impl FnMut() -> F) -> T
 where
     E: Debug,
     F: Future<Output = Result<T, E>>,
 {
     let begun = Instant::now();
     loop {
-        match ask().await {
-            Ok(answer) => return answer,
+        match query().await {
+            Ok(reply) => return reply,
             Err(error) if begun.elapsed() > WAIT_MAX => {
                 panic!("{what}: timed out after {:?}: {error:?}", begun.elapsed())
             }

@@ -23,8 +23,8 @@ fn value_at(height: u64) -> Vec<u8> {
 
 /// The floor and the tip in an error.
 #[track_caller]
-fn refused<T: Debug>(what: &str, answer: Result<T, Status>) -> (u64, u64) {
-    let status = answer.expect_err(what);
+fn rejected<T: Debug>(what: &str, reply: Result<T, Status>) -> (u64, u64) {
+    let status = reply.expect_err(what);
     let expected = (Code::FailedPrecondition, "HEIGHT_UNAVAILABLE".to_owned());
     assert_eq!(why(&status), expected, "{what}: {status:?}");
     let facts = facts_of(&status);
@@ -44,32 +44,32 @@ impl RequestedVault {
         let past = v1::HistoricalReadRequest { key: key(), at_height: height, ..about(vault) };
         let past = reads.historical_read(past).await.map(Response::into_inner);
         let verified = v1::VerifiedReadRequest { key: key(), at_height, ..about(vault) };
-        let verified = reads.verified_read(verified).await.map(|answer| {
-            let answer = answer.into_inner();
-            assert_eq!(answer.block_header.unwrap().height, answer.block_height);
-            (answer.block_height, answer.value)
+        let verified = reads.verified_read(verified).await.map(|reply| {
+            let reply = reply.into_inner();
+            assert_eq!(reply.block_header.unwrap().height, reply.block_height);
+            (reply.block_height, reply.value)
         });
         let entities = v1::ListEntitiesRequest { at_height, ..about(vault) };
-        let entities = reads.list_entities(entities).await.map(|answer| {
-            let answer = answer.into_inner();
-            let found = answer.entities.into_iter().find(|entity| entity.key == "key");
-            (answer.block_height, found.map(|entity| entity.value))
+        let entities = reads.list_entities(entities).await.map(|reply| {
+            let reply = reply.into_inner();
+            let found = reply.entities.into_iter().find(|entity| entity.key == "key");
+            (reply.block_height, found.map(|entity| entity.value))
         });
         let relationships = v1::ListRelationshipsRequest { at_height, ..about(vault) };
-        let relationships = reads.list_relationships(relationships).await.map(|answer| {
-            assert_eq!(answer.get_ref().relationships.len(), 2);
-            (answer.get_ref().block_height, None)
+        let relationships = reads.list_relationships(relationships).await.map(|reply| {
+            assert_eq!(reply.get_ref().relationships.len(), 2);
+            (reply.get_ref().block_height, None)
         });
         let resource_type = "document".to_owned();
         let resources = v1::ListResourcesRequest { at_height, resource_type, ..about(vault) };
-        let resources = reads.list_resources(resources).await.map(|answer| {
-            assert_eq!(answer.get_ref().resources.len(), 2);
-            (answer.get_ref().block_height, None)
+        let resources = reads.list_resources(resources).await.map(|reply| {
+            assert_eq!(reply.get_ref().resources.len(), 2);
+            (reply.get_ref().block_height, None)
         });
         let list = v1::VerifiedListRequest { at_height, ..self.list(10) };
-        let list = ledger.verified_list(list).await.map(|answer| {
-            assert!(!answer.get_ref().package.is_empty());
-            (answer.get_ref().height, None)
+        let list = ledger.verified_list(list).await.map(|reply| {
+            assert!(!reply.get_ref().package.is_empty());
+            (reply.get_ref().height, None)
         });
         let export = v1::ExportBulkRequest { at_height, ..about(vault) };
         let export = self.exported(export).await.map(|chunk| {
@@ -77,7 +77,7 @@ impl RequestedVault {
             (chunk.height, found.map(|entity| entity.value))
         });
         [
-            ("HistoricalRead", past.map(|answer| (answer.block_height, answer.value))),
+            ("HistoricalRead", past.map(|reply| (reply.block_height, reply.value))),
             ("VerifiedRead", verified),
             ("ListEntities", entities),
             ("ListRelationships", relationships),
@@ -137,32 +137,32 @@ struct OpenCursors {
 }
 
 impl OpenCursors {
-    async fn now(asked: &RequestedVault) -> OpenCursors {
-        let mut entities = v1::ListEntitiesRequest { limit: 1, ..about(asked.vault) };
-        let page = asked.node.reads().list_entities(entities.clone()).await.unwrap().into_inner();
+    async fn now(requested: &RequestedVault) -> OpenCursors {
+        let mut entities = v1::ListEntitiesRequest { limit: 1, ..about(requested.vault) };
+        let page = requested.node.reads().list_entities(entities.clone()).await.unwrap().into_inner();
         entities.page_token = page.next_page_token;
-        let mut verified = asked.list(1);
-        let page = asked.node.ledger().verified_list(verified.clone()).await.unwrap().into_inner();
+        let mut verified = requested.list(1);
+        let page = requested.node.ledger().verified_list(verified.clone()).await.unwrap().into_inner();
         verified.page_token = page.next_page_token;
-        let mut export = about::<v1::ExportBulkRequest>(asked.vault);
-        export.cursor = asked.exported(export.clone()).await.unwrap().cursor;
+        let mut export = about::<v1::ExportBulkRequest>(requested.vault);
+        export.cursor = requested.exported(export.clone()).await.unwrap().cursor;
         assert!(!entities.page_token.is_empty() && !verified.page_token.is_empty());
         assert!(!export.cursor.is_empty());
         OpenCursors { entities, verified, export }
     }
 
     /// Continues each of them and returns the results.
-    async fn go_on(&self, asked: &RequestedVault) -> [Result<(), Status>; 3] {
+    async fn go_on(&self, requested: &RequestedVault) -> [Result<(), Status>; 3] {
         [
-            asked.node.reads().list_entities(self.entities.clone()).await.map(drop),
-            asked.node.ledger().verified_list(self.verified.clone()).await.map(drop),
-            asked.exported(self.export.clone()).await.map(drop),
+            requested.node.reads().list_entities(self.entities.clone()).await.map(drop),
+            requested.node.ledger().verified_list(self.verified.clone()).await.map(drop),
+            requested.exported(self.export.clone()).await.map(drop),
         ]
     }
 }
 
 /// Log sizes beyond the tip are rejected like future heights.
-async fn sizes_beyond_the_log_are_rejected(asked: &RequestedVault, floor: u64, tip: u64) {
+async fn sizes_beyond_the_log_are_rejected(requested: &RequestedVault, floor: u64, tip: u64) {
     // The genesis block counts too.
     let size = tip + 1;
     for at_height in [None, Some(tip), Some(floor)] {
@@ -171,24 +171,24 @@ async fn sizes_beyond_the_log_are_rejected(asked: &RequestedVault, floor: u64, t
                 (request.known_size, request.at_height) = (Some(size), at_height);
             }
         };
-        let (height, _) = asked.verified_get(known(size)).await.unwrap();
+        let (height, _) = requested.verified_get(known(size)).await.unwrap();
         assert_eq!(height, at_height.unwrap_or(tip));
-        let reported = refused("a known size", asked.verified_get(known(size + 1)).await);
+        let reported = rejected("a known size", requested.verified_get(known(size + 1)).await);
         assert_eq!(reported, (floor, tip));
     }
-    assert!(!asked.receipt(tip, Some(size)).await.unwrap().package.is_empty());
-    let reported = refused("a receipt's known size", asked.receipt(tip, Some(size + 1)).await);
+    assert!(!requested.receipt(tip, Some(size)).await.unwrap().package.is_empty());
+    let reported = rejected("a receipt's known size", requested.receipt(tip, Some(size + 1)).await);
     assert_eq!(reported, (floor, tip));
-    assert_eq!(refused("a future block", asked.receipt(tip + 1, None).await), (floor, tip));
+    assert_eq!(rejected("a future block", requested.receipt(tip + 1, None).await), (floor, tip));
     for fresh in [false, true] {
         let checkpoint = |size| {
             let min_size = Some(size);
-            let request = v1::GetCheckpointRequest { min_size, fresh, ..about(asked.vault) };
-            let mut ledger = asked.node.ledger();
+            let request = v1::GetCheckpointRequest { min_size, fresh, ..about(requested.vault) };
+            let mut ledger = requested.node.ledger();
             async move { Ok(ledger.get_checkpoint(request).await?.into_inner().size) }
         };
         assert_eq!(checkpoint(size).await.map_err(|status: Status| status.to_string()), Ok(size));
-        assert_eq!(refused("a checkpoint", checkpoint(size + 1).await), (floor, tip));
+        assert_eq!(rejected("a checkpoint", checkpoint(size + 1).await), (floor, tip));
     }
 }
 
@@ -198,52 +198,52 @@ async fn historical_reads_succeed_only_between_floor_and_tip() {
     let environment = [("LEDGER_HISTORY_BLOCKS", kept.as_str()), ("LEDGER_SHARDS", "1")];
     let cluster = Cluster::start_with(1, &environment).await;
     let vault = cluster.vaults("heights", 1).await[0];
-    let asked = RequestedVault { node: cluster.node(0), vault };
+    let requested = RequestedVault { node: cluster.node(0), vault };
     let first = vec![
         set("key", &value_at(1)),
         set("other", b"1"),
         grant("document:1", "viewer", "user:1"),
         grant("document:2", "viewer", "user:2"),
     ];
-    asked.node.write(vault, first).await;
-    let begun = OpenCursors::now(&asked).await;
-    asked.write(2).await;
-    for outcome in begun.go_on(&asked).await {
+    requested.node.write(vault, first).await;
+    let begun = OpenCursors::now(&requested).await;
+    requested.write(2).await;
+    for outcome in begun.go_on(&requested).await {
         outcome.unwrap();
     }
     for height in 3..=WRITES {
-        asked.write(height).await;
+        requested.write(height).await;
     }
     let tip = WRITES;
 
-    let [(method, first), ..] = asked.at(1).await;
-    let (floor, reported_tip) = refused(method, first);
+    let [(method, first), ..] = requested.at(1).await;
+    let (floor, reported_tip) = rejected(method, first);
     assert_eq!(reported_tip, tip);
     assert!(floor > 2 && floor + KEPT <= tip, "{floor}");
     for height in [1, floor - 1, tip + 1] {
-        for (method, answer) in asked.at(height).await {
-            assert_eq!(refused(method, answer), (floor, tip), "{method} at {height}");
+        for (method, reply) in requested.at(height).await {
+            assert_eq!(rejected(method, reply), (floor, tip), "{method} at {height}");
         }
     }
     for height in [floor, floor + 1, tip - 1, tip] {
-        for (method, answer) in asked.at(height).await {
-            let (reported_height, value) = answer.unwrap();
+        for (method, reply) in requested.at(height).await {
+            let (reported_height, value) = reply.unwrap();
             assert_eq!(reported_height, height, "{method}");
             let value = value.unwrap_or_else(|| value_at(height));
             assert_eq!(value, value_at(height), "{method} at {height}");
         }
     }
     // A paginated read cannot continue once its height has fallen below the floor.
-    for outcome in begun.go_on(&asked).await {
-        assert_eq!(refused("a cursor below the floor", outcome), (floor, tip));
+    for outcome in begun.go_on(&requested).await {
+        assert_eq!(rejected("a cursor below the floor", outcome), (floor, tip));
     }
-    sizes_beyond_the_log_are_rejected(&asked, floor, tip).await;
+    sizes_beyond_the_log_are_rejected(&requested, floor, tip).await;
 
     // Truncation affects state only: all blocks stay, with their transactions.
-    assert!(!asked.receipt(1, None).await.unwrap().package.is_empty());
+    assert!(!requested.receipt(1, None).await.unwrap().package.is_empty());
     let request =
         v1::WatchChangesRequest { start_height: Some(1), include_values: true, ..about(vault) };
-    let mut changes = asked.node.ledger().watch_changes(request).await.unwrap().into_inner();
+    let mut changes = requested.node.ledger().watch_changes(request).await.unwrap().into_inner();
     for height in 1..=tip {
         let block = changes.message().await.unwrap().unwrap().block.expect("no heartbeat yet");
         assert_eq!(block.height, height);

@@ -25,7 +25,7 @@ const CONCURRENT_CALLS: usize = 24;
 /// Timeout for the replicas to converge afterwards.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pseudo-reason recorded when a write on a stream succeeds.
-const ANSWERED: &str = "ANSWERED";
+const REPLIED: &str = "ANSWERED";
 /// IDs that do not exist.
 const NOBODY: Names = Names { namespace: 4_711_000, vault: 4_711_000, is_real: false };
 /// Prefixes of methods that at most write to a vault or add to `_system`. Others could remove what the test needs, such
@@ -61,77 +61,77 @@ fn path_of(method: &MethodDescriptor) -> String {
 }
 
 /// The part of a response that is checked.
-enum Answer {
+enum Reply {
     /// The final status, or one of a stream's errors: code, reason and message.
-    Said(Code, String, String),
+    Printed(Code, String, String),
     Stream,
     /// No response, or the call was aborted.
     Missing(String),
 }
 
-impl Answer {
-    fn of(heard: Result<ServerResponse, h2::Error>) -> Answer {
-        match heard {
-            Ok(ServerResponse::Status(status)) => Answer::of_status(&status),
-            Ok(ServerResponse::Stream) => Answer::Stream,
-            Ok(ServerResponse::Nothing) => Answer::Missing("no response".to_owned()),
-            Err(error) => Answer::Missing(format!("the call was aborted: {error}")),
+impl Reply {
+    fn of(received: Result<ServerResponse, h2::Error>) -> Reply {
+        match received {
+            Ok(ServerResponse::Status(status)) => Reply::of_status(&status),
+            Ok(ServerResponse::Stream) => Reply::Stream,
+            Ok(ServerResponse::Nothing) => Reply::Missing("no response".to_owned()),
+            Err(error) => Reply::Missing(format!("the call was aborted: {error}")),
         }
     }
 
-    fn of_status(status: &Status) -> Answer {
+    fn of_status(status: &Status) -> Reply {
         let (code, reason) = why(status);
-        Answer::Said(code, reason, status.message().to_owned())
+        Reply::Printed(code, reason, status.message().to_owned())
     }
 
     /// The errors that a write stream returned, and its final status.
     fn of_stream(
         method: &MethodDescriptor,
-        heard: Result<Option<Conversation>, h2::Error>,
-    ) -> Vec<Answer> {
-        let Conversation { messages, status } = match heard {
+        received: Result<Option<Conversation>, h2::Error>,
+    ) -> Vec<Reply> {
+        let Conversation { messages, status } = match received {
             Ok(Some(conversation)) => conversation,
-            Ok(None) => return vec![Answer::Missing("the stream did not end".to_owned())],
-            Err(error) => return vec![Answer::of(Err(error))],
+            Ok(None) => return vec![Reply::Missing("the stream did not end".to_owned())],
+            Err(error) => return vec![Reply::of(Err(error))],
         };
-        let mut answers = vec![Answer::of_status(&status)];
+        let mut replies = vec![Reply::of_status(&status)];
         if method.name() == "WriteStream" {
             let decoded =
                 messages.into_iter().map(|one| v1::WriteStreamResponse::decode(one).unwrap());
-            answers.extend(decoded.map(|one| match one.result {
-                Some(Streamed::Refusal(refusal)) => {
-                    let code = i32::try_from(refusal.code).unwrap();
-                    Answer::Said(Code::from_i32(code), refusal.reason, refusal.message)
+            replies.extend(decoded.map(|one| match one.result {
+                Some(Streamed::Rejection(rejection)) => {
+                    let code = i32::try_from(rejection.code).unwrap();
+                    Reply::Printed(Code::from_i32(code), rejection.reason, rejection.message)
                 }
-                Some(Streamed::Answer(_)) => {
-                    Answer::Said(Code::Ok, ANSWERED.to_owned(), String::new())
+                Some(Streamed::Reply(_)) => {
+                    Reply::Printed(Code::Ok, REPLIED.to_owned(), String::new())
                 }
-                None => Answer::Missing("empty response".to_owned()),
+                None => Reply::Missing("empty response".to_owned()),
             }));
         }
-        answers
+        replies
     }
 
     /// Code and reason, by which responses are grouped.
     fn kind(&self) -> String {
         match self {
-            Answer::Said(code, reason, _) => format!("{code:?} {reason}"),
-            Answer::Stream => "a stream".to_owned(),
-            Answer::Missing(why) => why.clone(),
+            Reply::Printed(code, reason, _) => format!("{code:?} {reason}"),
+            Reply::Stream => "a stream".to_owned(),
+            Reply::Missing(why) => why.clone(),
         }
     }
 
     /// Describes the problem with the response; `None` if the response is acceptable.
     fn complaint(&self, case: &Case) -> Option<String> {
         match self {
-            Answer::Missing(why) => Some(why.clone()),
-            Answer::Stream | Answer::Said(Code::Ok, ..) => {
+            Reply::Missing(why) => Some(why.clone()),
+            Reply::Stream | Reply::Printed(Code::Ok, ..) => {
                 case.is_malformed.then(|| "it was accepted".to_owned())
             }
-            Answer::Said(Code::Internal | Code::DataLoss, _, text) => {
+            Reply::Printed(Code::Internal | Code::DataLoss, _, text) => {
                 Some(format!("{}: {text}", self.kind()))
             }
-            Answer::Said(code, reason, text) => {
+            Reply::Printed(code, reason, text) => {
                 reason.is_empty().then(|| format!("{code:?} without a reason: {text}"))
             }
         }
@@ -154,26 +154,26 @@ async fn attack(
                 (lines[number % lines.len()].clone(), path.clone(), method.clone());
             calls.spawn(async move {
                 let body = case.body.clone();
-                let answers = match method.is_client_streaming() {
-                    true => Answer::of_stream(&method, line.converse(&path, body).await),
+                let replies = match method.is_client_streaming() {
+                    true => Reply::of_stream(&method, line.converse(&path, body).await),
                     false => {
                         let is_stream = method.is_server_streaming();
-                        vec![Answer::of(line.call(&path, body, &[], is_stream).await)]
+                        vec![Reply::of(line.call(&path, body, &[], is_stream).await)]
                     }
                 };
-                (case, answers)
+                (case, replies)
             });
         }
         while let Some(call) = calls.join_next().await {
-            let (case, answers) = call.unwrap();
-            for answer in answers {
-                let kind = answer.kind();
+            let (case, replies) = call.unwrap();
+            for reply in replies {
+                let kind = reply.kind();
                 if method.is_client_streaming() {
                     let behind = if case.what.starts_with(AFTER_BEGIN) { AFTER_BEGIN } else { "" };
                     *counts.entry(format!("{}: {behind}{kind}", method.name())).or_default() += 1;
                 }
                 *counts.entry(kind).or_default() += 1;
-                if let Some(complaint) = answer.complaint(&case) {
+                if let Some(complaint) = reply.complaint(&case) {
                     complaints.push(format!("{path}, {}: {complaint}", case.what));
                 }
             }
@@ -185,9 +185,9 @@ async fn attack(
 fn panics(cluster: &Cluster) -> Vec<String> {
     let logs = cluster.servers.iter().map(|server| &server.spec().log_file);
     let texts = logs.map(|path| std::fs::read_to_string(path).unwrap());
-    let said =
+    let output =
         |text: String| text.lines().filter(|l| l.contains("panicked")).map(str::to_owned).collect();
-    texts.flat_map(|text| -> Vec<String> { said(text) }).collect()
+    texts.flat_map(|text| -> Vec<String> { output(text) }).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -223,7 +223,7 @@ async fn hostile_requests_get_typed_errors_and_crash_no_node() {
         assert!(count(&format!("WriteStream: {kind}")) > 10, "{counts:#?}");
         assert!(count(&format!("ImportBulk: {AFTER_BEGIN}{kind}")) > 10, "{counts:#?}");
     }
-    assert!(count(&format!("WriteStream: Ok {ANSWERED}")) > 60, "{counts:#?}");
+    assert!(count(&format!("WriteStream: Ok {REPLIED}")) > 60, "{counts:#?}");
     assert!(count(&format!("ImportBulk: {AFTER_BEGIN}Ok ")) > 30, "{counts:#?}");
 
     cluster.assert_ready().await;

@@ -28,8 +28,8 @@ async fn hot_shard_splits_automatically_once_two_vaults_are_busy() {
         if is_found { Ok(()) } else { Err(hot.to_string()) }
     })
     .await;
-    let said = placed("it is listed", || async { tool.tries("shard list --hot") }).await;
-    assert!(said.contains(&format!("vault {name} dominates the load")), "{said}");
+    let output = placed("it is listed", || async { tool.tries("shard list --hot") }).await;
+    assert!(output.contains(&format!("vault {name} dominates the load")), "{output}");
 
     let mut second = Load::start(&client, &vaults[1..], WRITERS);
     placed("the shard is split", || async {

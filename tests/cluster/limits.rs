@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use ledger_proto::v1::import_bulk_request::Message;
 use ledger_proto::v1::write_stream_response::Result as Streamed;
-use ledger_types::limits::{ANSWER_BYTES_MAX, DATA_STREAMS_PER_NODE_MAX};
+use ledger_types::limits::{RESPONSE_BYTES_MAX, DATA_STREAMS_PER_NODE_MAX};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
@@ -51,12 +51,12 @@ async fn streamed(node: &Node, vault: VaultRef) -> Streamed {
 }
 
 async fn assert_stream_is_rate_limited(node: &Node, vault: VaultRef) {
-    let Streamed::Refusal(refusal) = streamed(node, vault).await else {
+    let Streamed::Rejection(rejection) = streamed(node, vault).await else {
         panic!("the write was not rejected")
     };
-    assert_eq!((refusal.code, refusal.reason.as_str()), (8, "RATE_LIMITED"));
-    assert_eq!(refusal.metadata["max"], RATE.to_string());
-    assert!(refusal.retry_after_ms.is_some_and(|after| after > 0), "{refusal:?}");
+    assert_eq!((rejection.code, rejection.reason.as_str()), (8, "RATE_LIMITED"));
+    assert_eq!(rejection.metadata["max"], RATE.to_string());
+    assert!(rejection.retry_after_ms.is_some_and(|after| after > 0), "{rejection:?}");
 }
 
 /// Asserts that a node rate-limits every kind of request to a namespace. Returns its total count of rejections.
@@ -102,7 +102,7 @@ async fn rate_limit_applies_per_namespace_with_retry_delay() {
     // The leader executed all of them and did not count them again.
     let node = cluster.node(leading);
     node.put(busy, "a", b"2").await.unwrap();
-    let Streamed::Answer(_) = streamed(&node, busy).await else { panic!("the write was rejected") };
+    let Streamed::Reply(_) = streamed(&node, busy).await else { panic!("the write was rejected") };
 
     // It also accepts requests beyond its own limit if another node has counted them.
     let limited = assert_counts(&cluster, leading, busy).await;
@@ -173,8 +173,8 @@ type WriteStream = (mpsc::Sender<v1::WriteStreamRequest>, Streaming<v1::WriteStr
 
 async fn open_stream(node: &Node) -> Result<WriteStream, Status> {
     let (requests, outgoing) = mpsc::channel(1);
-    let answers = node.ledger().write_stream(ReceiverStream::new(outgoing)).await?;
-    Ok((requests, answers.into_inner()))
+    let replies = node.ledger().write_stream(ReceiverStream::new(outgoing)).await?;
+    Ok((requests, replies.into_inner()))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -197,12 +197,12 @@ async fn write_streams_are_limited_per_node_without_locking_out_bulk_transfers()
     node.put(vault, "a", b"1").await.unwrap();
 
     // All of them work, and closing one frees its slot.
-    for (number, (requests, answers)) in &mut streams {
+    for (number, (requests, replies)) in &mut streams {
         let write = write_request(vault, vec![set(&format!("stream/{number}"), b"1")]);
         let one = v1::WriteStreamRequest { correlation_id: 7, timeout_ms: 0, write: Some(write) };
         requests.send(one).await.unwrap();
-        let answer = answers.message().await.unwrap().unwrap();
-        assert!(matches!(answer.result, Some(Streamed::Answer(_))), "{answer:?}");
+        let reply = replies.message().await.unwrap().unwrap();
+        assert!(matches!(reply.result, Some(Streamed::Reply(_))), "{reply:?}");
     }
     streams.pop_first();
     eventually("the closed stream frees its slot", async || {
@@ -256,8 +256,8 @@ async fn in_flight_write_bytes_are_limited_per_namespace_and_node() {
     assert_eq!(facts["limit"], "namespace_in_flight_bytes_max");
     assert_eq!(facts["namespace"], vault.namespace.to_string());
     assert!(greedy.get_details_retry_info().is_some());
-    let refused = large(fitting);
-    let status = node.writes().write(refused.clone()).await;
+    let rejected = large(fitting);
+    let status = node.writes().write(rejected.clone()).await;
     let status = assert_rejected(status, Code::ResourceExhausted, "OVERLOADED");
     assert!(!facts_of(&status).contains_key("limit"));
     assert!(status.get_details_retry_info().is_some());
@@ -273,7 +273,7 @@ async fn in_flight_write_bytes_are_limited_per_namespace_and_node() {
     let after = node.reads().get_tip(tip).await.unwrap().into_inner().height;
     assert!(after > before && after <= before + fitting as u64, "{before} {after}");
     assert_eq!(node.read(vaults[2], &format!("large/{fitting}/0")).await.unwrap(), None);
-    node.writes().write(refused).await.unwrap();
+    node.writes().write(rejected).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -290,20 +290,20 @@ async fn oversized_response_is_rejected_not_truncated() {
         let keys = entity_keys(keys.iter().map(String::as_str));
         let request = v1::VerifiedGetRequest { keys, ..about(vault) };
         let mut ledger = node.ledger().max_decoding_message_size(16 << 20);
-        let answer = ledger.verified_get(taking(request, ANSWER_BYTES_MAX)).await?;
-        Ok::<_, Status>(answer.into_inner().package.len())
+        let reply = ledger.verified_get(taking(request, RESPONSE_BYTES_MAX)).await?;
+        Ok::<_, Status>(reply.into_inner().package.len())
     };
     let read = async |keys: &[String]| {
         let keys = keys.to_vec();
         let request = v1::BatchReadRequest { keys, ..about(vault) };
         let results =
-            node.reads().batch_read(taking(request, ANSWER_BYTES_MAX)).await?.into_inner().results;
+            node.reads().batch_read(taking(request, RESPONSE_BYTES_MAX)).await?.into_inner().results;
         let values = results.into_iter().filter_map(|result| result.value);
         Ok::<_, Status>(values.map(|value| value.len()).sum::<usize>())
     };
     // The maximum size of a page, and one value more.
-    for refused in [verified(&keys).await, read(&keys).await] {
-        let status = assert_rejected(refused, Code::ResourceExhausted, "ANSWER_TOO_LARGE");
+    for rejected in [verified(&keys).await, read(&keys).await] {
+        let status = assert_rejected(rejected, Code::ResourceExhausted, "ANSWER_TOO_LARGE");
         let facts = facts_of(&status);
         assert_eq!((facts["limit"].as_str(), facts["max"].as_str()), ("page_bytes_max", "8388608"));
         assert!(status.get_details_retry_info().is_none(), "the error must not be retryable");

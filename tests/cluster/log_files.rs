@@ -22,13 +22,13 @@ const TILE_WIDTH: u64 = 256;
 /// Length of an entry in a bundle: 2 bytes for its length, then a header.
 const ENTRY_LEN: usize = 202;
 
-pub(super) struct Answer {
+pub(super) struct Reply {
     pub(super) status: u16,
     pub(super) head: String,
     pub(super) body: Vec<u8>,
 }
 
-impl Answer {
+impl Reply {
     pub(super) fn text(&self) -> &str {
         std::str::from_utf8(&self.body).unwrap()
     }
@@ -40,7 +40,7 @@ impl Answer {
 }
 
 /// Sends a request such as `GET /`, with an optional extra header.
-pub(super) fn ask(address: SocketAddr, what: &str, header: &str) -> Answer {
+pub(super) fn query(address: SocketAddr, what: &str, header: &str) -> Reply {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(WAIT_MAX)).unwrap();
     write!(stream, "{what} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n{header}\r\n")
@@ -51,7 +51,7 @@ pub(super) fn ask(address: SocketAddr, what: &str, header: &str) -> Answer {
     let head = String::from_utf8(bytes[..end].to_vec()).unwrap();
     let status = head.split(' ').nth(1).unwrap().parse().unwrap();
 
-    Answer { status, head, body: bytes[end + 4..].to_vec() }
+    Reply { status, head, body: bytes[end + 4..].to_vec() }
 }
 
 /// A block log as one node serves it.
@@ -67,25 +67,25 @@ impl Monitor {
     }
 
     /// Fetches a file, with retries while the node reports a temporary error.
-    fn get(&self, file: &str) -> Answer {
+    fn get(&self, file: &str) -> Reply {
         let begun = Instant::now();
         loop {
-            let answer = ask(self.address, &format!("GET {}/{file}", self.prefix), "");
-            if answer.status != 503 || begun.elapsed() > WAIT_MAX {
-                return answer;
+            let reply = query(self.address, &format!("GET {}/{file}", self.prefix), "");
+            if reply.status != 503 || begun.elapsed() > WAIT_MAX {
+                return reply;
             }
-            assert_eq!(answer.header("retry-after"), "1", "{file}");
+            assert_eq!(reply.header("retry-after"), "1", "{file}");
             std::thread::sleep(POLL_INTERVAL);
         }
     }
 
     /// Fetches a file that must exist, with this content type and cache control.
     fn file(&self, file: &str, content: &str, cache: &str) -> Vec<u8> {
-        let answer = self.get(file);
-        assert_eq!(answer.status, 200, "{file}: {}", String::from_utf8_lossy(&answer.body));
-        assert_eq!(answer.header("content-type"), content, "{file}");
-        assert_eq!(answer.header("cache-control"), cache, "{file}");
-        answer.body
+        let reply = self.get(file);
+        assert_eq!(reply.status, 200, "{file}: {}", String::from_utf8_lossy(&reply.body));
+        assert_eq!(reply.header("content-type"), content, "{file}");
+        assert_eq!(reply.header("cache-control"), cache, "{file}");
+        reply.body
     }
 
     fn tile(&self, file: &str) -> Vec<u8> {
@@ -211,24 +211,24 @@ fn assert_rejections(monitor: &Monitor, size: u64) {
         ("checkpoints", 400, "log file must be checkpoint"),
     ];
     for (file, status, reason) in cases.chain(malformed) {
-        let answer = monitor.get(file);
-        assert_eq!(answer.status, status, "{file}: {}", answer.text());
-        assert!(answer.text().contains(reason), "{file}: {}", answer.text());
-        assert_eq!(answer.header("cache-control"), "no-store", "{file}");
+        let reply = monitor.get(file);
+        assert_eq!(reply.status, status, "{file}: {}", reply.text());
+        assert!(reply.text().contains(reason), "{file}: {}", reply.text());
+        assert_eq!(reply.header("cache-control"), "no-store", "{file}");
     }
     let root = monitor.prefix.trim_end_matches('0');
-    let answer = ask(monitor.address, &format!("GET {root}1/checkpoint"), "");
-    assert_eq!((answer.status, answer.text()), (404, "the vault's log has epoch 0\n"));
+    let reply = query(monitor.address, &format!("GET {root}1/checkpoint"), "");
+    assert_eq!((reply.status, reply.text()), (404, "the vault's log has epoch 0\n"));
     for file in ["/checkpoint", "/tile/0/000", "/tile/entries/000"] {
         let path = format!("{}{file}", monitor.prefix);
-        let head = ask(monitor.address, &format!("HEAD {path}"), "");
+        let head = query(monitor.address, &format!("HEAD {path}"), "");
         assert_eq!((head.status, head.body.len()), (200, 0), "{file}");
-        assert_eq!(ask(monitor.address, &format!("POST {path}"), "").status, 405, "{file}");
+        assert_eq!(query(monitor.address, &format!("POST {path}"), "").status, 405, "{file}");
     }
     for path in ["/log/ns/1/vault/999/0/checkpoint", "/log/ns/7/vault/1/0/tile/0/000.p/1"] {
-        let answer = ask(monitor.address, &format!("GET {path}"), "");
-        assert_eq!(answer.status, 404, "{path}");
-        assert!(answer.text().starts_with("this node has no replica of vault"), "{path}");
+        let reply = query(monitor.address, &format!("GET {path}"), "");
+        assert_eq!(reply.status, 404, "{path}");
+        assert!(reply.text().starts_with("this node has no replica of vault"), "{path}");
     }
 }
 
@@ -252,10 +252,10 @@ async fn log_tiles_let_monitors_verify_inclusion_and_consistency() {
     };
     let (holders, others) = eventually("both replicas show the log", holders).await;
     for file in ["checkpoint", "tile/0/000.p/1"] {
-        let answer = others[0].get(file);
+        let reply = others[0].get(file);
         let reason =
             format!("this node has no replica of vault {vault}; another node may have one\n");
-        assert_eq!((answer.status, answer.text()), (404, reason.as_str()));
+        assert_eq!((reply.status, reply.text()), (404, reason.as_str()));
     }
     let before = holders[0].checkpoint(&keys);
     assert!(before.size >= 100, "{}", before.size);

@@ -90,12 +90,12 @@ async fn historical_reads_return_header_chain_at_every_height() {
     }
     for node in cluster.nodes() {
         for (round, &height) in heights.iter().enumerate() {
-            let answer = read_at(&node, vault, height).await;
-            assert_eq!(answer.value.as_deref(), Some(&[round as u8][..]));
-            assert_eq!((answer.block_height, answer.merkle_proof), (height, None));
-            let header = block::header(&answer.block_header.unwrap()).unwrap();
+            let reply = read_at(&node, vault, height).await;
+            assert_eq!(reply.value.as_deref(), Some(&[round as u8][..]));
+            assert_eq!((reply.block_height, reply.merkle_proof), (height, None));
+            let header = block::header(&reply.block_header.unwrap()).unwrap();
             assert_eq!((header.vault, header.height), (vault, height));
-            let chain = answer.chain_proof.unwrap().headers;
+            let chain = reply.chain_proof.unwrap().headers;
             let chain: Vec<_> = chain.iter().map(|wire| block::header(wire).unwrap()).collect();
             assert_eq!(chain.len() as u64, height);
             assert_eq!(chain.last(), Some(&header));
@@ -110,14 +110,14 @@ async fn historical_reads_return_header_chain_at_every_height() {
             trusted_height: Some(heights[1]),
             ..about(vault)
         };
-        let answer = node.reads().verified_read(request.clone()).await.unwrap().into_inner();
-        let newest = answer.block_height;
+        let reply = node.reads().verified_read(request.clone()).await.unwrap().into_inner();
+        let newest = reply.block_height;
         assert!(newest >= heights[1]);
-        assert_eq!(answer.chain_proof.unwrap().headers.len() as u64, newest - heights[1]);
+        assert_eq!(reply.chain_proof.unwrap().headers.len() as u64, newest - heights[1]);
         let at_height = Some(heights[2]);
         let past = v1::VerifiedReadRequest { at_height, ..request };
-        let answer = node.reads().verified_read(past).await.unwrap().into_inner();
-        assert_eq!((answer.value, answer.block_height), (Some(vec![2]), heights[2]));
-        assert_eq!(block::header(&answer.block_header.unwrap()).unwrap().height, heights[2]);
+        let reply = node.reads().verified_read(past).await.unwrap().into_inner();
+        assert_eq!((reply.value, reply.block_height), (Some(vec![2]), heights[2]));
+        assert_eq!(block::header(&reply.block_header.unwrap()).unwrap().height, heights[2]);
     }
 }

@@ -133,7 +133,7 @@ async fn forged_tombstone_from_one_node_destroys_no_replica() {
     }
     let [replica_id, old] =
         [replica_on(&cluster, kept, 4).await, replica_on(&cluster, removed, 4).await];
-    let store = probe(&cluster.servers[3].address()).await.founder.unwrap().store_id;
+    let store = probe(&cluster.servers[3].address()).await.initial_member.unwrap().store_id;
     let store_id = StoreId::from_slice(&store).unwrap();
     let lie =
         TombstoneEntity { shard: kept, replica_id, node: NodeId(4), store_id, removed_at_ns: 1 };

@@ -32,26 +32,26 @@ async fn agreed(nodes: &[Node]) -> v1::GetClusterInfoResponse {
 }
 
 async fn peers_are_reported(node: &Node, addresses: &BTreeSet<String>) {
-    let ask = |max_peers| async move {
+    let query = |max_peers| async move {
         let request = v1::GetPeersRequest { max_peers };
         discovery(node).get_peers(request).await.unwrap().into_inner()
     };
-    let all = ask(0).await;
+    let all = query(0).await;
     let reported = all.peers.iter().map(|peer| format!("{}:{}", peer.addresses[0], peer.grpc_port));
     assert_eq!(reported.collect::<BTreeSet<_>>(), *addresses);
     let names: BTreeSet<&str> =
         all.peers.iter().map(|peer| peer.node_id.as_ref().unwrap().id.as_str()).collect();
     assert_eq!(names, BTreeSet::from(["0", "1", "2"]));
     assert!(all.system_version > 0);
-    assert_eq!(ask(2).await.peers, all.peers[..2]);
+    assert_eq!(query(2).await.peers, all.peers[..2]);
 }
 
 async fn state_is_reported_once(node: &Node) {
-    let ask = |if_version_greater_than| async move {
+    let query = |if_version_greater_than| async move {
         let request = v1::GetSystemStateRequest { if_version_greater_than };
         discovery(node).get_system_state(request).await.unwrap().into_inner()
     };
-    let state = ask(0).await;
+    let state = query(0).await;
     assert_eq!(state.nodes.len(), 3);
     assert!(state.nodes.iter().all(|one| one.role() == v1::NodeRole::Voter), "{state:?}");
     let names: Vec<&str> = state.namespaces.iter().map(|one| one.name.as_str()).collect();
@@ -59,10 +59,10 @@ async fn state_is_reported_once(node: &Node) {
     let (namespace, shard) = (&state.namespaces[0], state.namespaces[0].shard_id);
     assert_eq!((namespace.status(), namespace.members.len()), (v1::NamespaceStatus::Active, 3));
     assert!(shard.is_some_and(|shard| (1..=8).contains(&shard.id)), "{state:?}");
-    let same = ask(state.version).await;
+    let same = query(state.version).await;
     let nothing = v1::GetSystemStateResponse { version: state.version, ..Default::default() };
     assert_eq!(same, nothing);
-    assert_eq!(ask(state.version - 1).await, state);
+    assert_eq!(query(state.version - 1).await, state);
 }
 
 /// A namespace's shard is that of its vault 0, whose first block names it.
@@ -95,13 +95,13 @@ async fn per_vault_replication_is_rejected(node: &Node, vault: VaultRef) {
 
 async fn unsupported_methods_are_rejected(node: &Node) {
     let mut admin = node.admin();
-    for answer in [
+    for reply in [
         discovery(node).announce_peer(v1::AnnouncePeerRequest::default()).await.map(drop),
         admin.join_cluster(v1::JoinClusterRequest::default()).await.map(drop),
         admin.leave_cluster(v1::LeaveClusterRequest::default()).await.map(drop),
         admin.simulate_divergence(v1::SimulateDivergenceRequest::default()).await.map(drop),
     ] {
-        assert_rejected(answer, Code::Unimplemented, "NOT_OFFERED");
+        assert_rejected(reply, Code::Unimplemented, "NOT_OFFERED");
     }
 }
 
@@ -187,6 +187,6 @@ async fn integrity_check_finds_local_corruption() {
     assert!(!reported.healthy && issues.eq([(7, "body")]), "{reported:?}");
     assert!(check(&cluster.node(1), vault, true).await.healthy, "the other replicas are intact");
     let nowhere = VaultRef::new(vault.namespace.0, 99);
-    let refused = cluster.node(0).admin().check_integrity(naming(nowhere)).await;
-    assert_rejected(refused, Code::NotFound, "VAULT_NOT_FOUND");
+    let rejected = cluster.node(0).admin().check_integrity(naming(nowhere)).await;
+    assert_rejected(rejected, Code::NotFound, "VAULT_NOT_FOUND");
 }

@@ -44,16 +44,16 @@ impl Operator {
     }
 
     /// The output of a command that must exit with this code.
-    pub(super) fn says(&self, line: &str, code: i32) -> String {
-        let (found, said, complaint) = self.runs(line);
-        assert_eq!(found, code, "{line}: {said}{complaint}");
-        said
+    pub(super) fn reports(&self, line: &str, code: i32) -> String {
+        let (found, output, complaint) = self.runs(line);
+        assert_eq!(found, code, "{line}: {output}{complaint}");
+        output
     }
 
     /// Retries a command until it exits with this code and prints this text.
-    pub(super) async fn eventually_says(&self, line: &str, code: i32, text: &str) {
+    pub(super) async fn eventually_reports(&self, line: &str, code: i32, text: &str) {
         let run = async || tokio::task::block_in_place(|| self.runs(line));
-        until(line, run, |(found, said, _)| *found == code && said.contains(text)).await;
+        until(line, run, |(found, output, _)| *found == code && output.contains(text)).await;
     }
 }
 
@@ -66,16 +66,16 @@ fn row<'a>(table: &'a str, first: &str) -> Vec<&'a str> {
 
 /// Checks the output of the status commands on a healthy cluster.
 fn assert_healthy_output(operator: &Operator) {
-    let status = operator.says("ledger-admin cluster-status --wait-healthy 1m", 0);
+    let status = operator.reports("ledger-admin cluster-status --wait-healthy 1m", 0);
     assert!(status.starts_with("OK: 3 nodes, 8 shards, "), "{status}");
     assert!(status.contains("One node may be stopped."), "{status}");
     assert_eq!(row(&status, "2")[1], "ready");
-    let vault = operator.says("ledger-admin vault-status --namespace acme --vault 1", 0);
+    let vault = operator.reports("ledger-admin vault-status --namespace acme --vault 1", 0);
     assert!(
         vault.starts_with("acme/1 on shard ") && vault.contains("are consistent and serving"),
         "{vault}"
     );
-    let report = operator.says("ledger-admin lag-report -o json", 0);
+    let report = operator.reports("ledger-admin lag-report -o json", 0);
     let report: Value = serde_json::from_str(&report).unwrap();
     assert!(report["members"].as_array().unwrap().len() >= 9 * 2, "two followers: {report:#}");
     let (code, _, complaint) = operator.runs("ledger-admin vault-status --namespace nobody");
@@ -85,32 +85,32 @@ fn assert_healthy_output(operator: &Operator) {
 /// A node that has stepped down leads no shard, even those that prefer it.
 async fn stepdown_transfers_leadership(cluster: &Cluster, operator: &Operator) {
     let leader = cluster.leader(1).await;
-    let said = operator.says(&format!("ledger-admin stepdown --node {leader}"), 0);
-    assert!(said.starts_with("moved "), "{said}");
+    let output = operator.reports(&format!("ledger-admin stepdown --node {leader}"), 0);
+    assert!(output.starts_with("moved "), "{output}");
     let status = cluster.node(leader).status().await.unwrap();
     assert_eq!(status.node.unwrap().leaders_count, 0);
     let metrics = cluster.metrics(leader).await;
     assert!(metrics.contains("ledger_leadership_ineligible{reason=\"stepped_down\"} 1"));
-    let again = operator.says(&format!("ledger-admin stepdown --node {leader}"), 0);
+    let again = operator.reports(&format!("ledger-admin stepdown --node {leader}"), 0);
     assert!(again.contains("leads none"), "{again}");
     let (code, _, complaint) = operator.runs("ledger-admin stepdown --node 7");
     assert!(code == 64 && complaint.contains("known nodes: 0, 1, 2"), "{complaint}");
     let filter = "--since 5m --level warn --filter STEP";
-    let logs = operator.says(&format!("ledger-admin logs --node {leader} {filter}"), 0);
+    let logs = operator.reports(&format!("ledger-admin logs --node {leader} {filter}"), 0);
     assert!(logs.contains(&format!("node {leader}  stepping down at operator request")), "{logs}");
     let others =
-        operator.says(&format!("ledger-admin logs --node {} {filter}", (leader + 1) % 3), 0);
+        operator.reports(&format!("ledger-admin logs --node {} {filter}", (leader + 1) % 3), 0);
     assert!(!others.contains("stepping down at operator"), "{others}");
 }
 
 /// Lists nodes or shards, expecting one of these exit codes. Without a `_system` leader, another node responds.
 fn is_listed(operator: &Operator, list: &str, codes: &[i32]) {
     let begun = Instant::now();
-    let (code, said, complaint) = operator.runs(&format!("ledger-admin {list} --deadline 1m"));
-    assert!(codes.contains(&code), "{list}: code {code}, {said}{complaint}");
+    let (code, output, complaint) = operator.runs(&format!("ledger-admin {list} --deadline 1m"));
+    assert!(codes.contains(&code), "{list}: code {code}, {output}{complaint}");
     let is_old = complaint.contains("the leader of `_system` did not respond");
     assert_eq!(is_old, code != 0, "{list}: code {code}, {complaint}");
-    row(&said, "1");
+    row(&output, "1");
     assert!(begun.elapsed() < RESPONSE_MAX, "{list}: after {:?}", begun.elapsed());
 }
 
@@ -139,9 +139,9 @@ fn assert_frozen_node_is_reported(operator: &Operator, node: &str) {
         for (line, code, text) in &expected {
             scope.spawn(move || {
                 // With this long deadline, a command that waits for it fails the test.
-                let (found, said, complaint) =
+                let (found, output, complaint) =
                     operator.runs(&format!("ledger-admin {line} --deadline 1m"));
-                let all = format!("{said}{complaint}");
+                let all = format!("{output}{complaint}");
                 assert!(found == *code && all.contains(text), "{line}: code {found}, {all}");
                 assert!(begun.elapsed() < RESPONSE_MAX, "{line}: after {:?}", begun.elapsed());
             });
@@ -149,10 +149,10 @@ fn assert_frozen_node_is_reported(operator: &Operator, node: &str) {
     });
 }
 
-/// The leader of `_system` according to node `asked`, once it is not `frozen`.
-async fn system_leader(cluster: &Cluster, asked: usize, frozen: Option<usize>) -> usize {
+/// The leader of `_system` according to node `requested`, once it is not `frozen`.
+async fn system_leader(cluster: &Cluster, requested: usize, frozen: Option<usize>) -> usize {
     eventually("`_system` has a leader", async || {
-        let status = cluster.node(asked).status().await?;
+        let status = cluster.node(requested).status().await?;
         let leader = status.system.unwrap_or_default().leader_address;
         let found = cluster.addresses().iter().position(|address| *address == leader);
         found.filter(|number| Some(*number) != frozen).ok_or(leader)
@@ -165,25 +165,25 @@ async fn frozen_node_does_not_block_commands(cluster: &Cluster, operator: &Opera
     let leader = system_leader(cluster, 0, None).await;
     let mut addresses = cluster.addresses();
     addresses.swap(0, leader);
-    let asking = |endpoints| Operator { folder: operator.folder.clone(), endpoints };
+    let requesting = |endpoints| Operator { folder: operator.folder.clone(), endpoints };
     let name = &cluster.servers[leader].spec().name;
     cluster.signal(&[leader], Signal::STOP);
-    assert_frozen_node_is_reported(&asking(addresses.join(",")), name);
+    assert_frozen_node_is_reported(&requesting(addresses.join(",")), name);
     // Freezing the successor costs `_system` its quorum, and no running node considers itself the leader.
     let second = system_leader(cluster, (leader + 1) % 3, Some(leader)).await;
     cluster.signal(&[second], Signal::STOP);
-    LISTS.iter().for_each(|list| is_listed(&asking(addresses.join(",")), list, &[11]));
-    let (code, said, complaint) = asking(addresses[0].clone()).runs("ledger-admin cluster-status");
-    assert!(code == 1 && said.is_empty(), "{said}");
+    LISTS.iter().for_each(|list| is_listed(&requesting(addresses.join(",")), list, &[11]));
+    let (code, output, complaint) = requesting(addresses[0].clone()).runs("ledger-admin cluster-status");
+    assert!(code == 1 && output.is_empty(), "{output}");
     assert!(complaint.contains(&format!("no node responded; {}", addresses[0])), "{complaint}");
     cluster.signal(&[leader, second], Signal::CONT);
-    operator.says("ledger-admin cluster-status --wait-healthy 1m", 0);
+    operator.reports("ledger-admin cluster-status --wait-healthy 1m", 0);
 }
 
 /// Writes a debug bundle, asserts that it has no secrets or stored values, and returns its file list.
 fn write_debug_bundle(operator: &Operator, reached: &str) -> String {
-    let said = operator.says("ledger-admin debug-bundle all.tar.gz --overwrite", 0);
-    assert!(said.contains(reached), "{said}");
+    let printed = operator.reports("ledger-admin debug-bundle all.tar.gz --overwrite", 0);
+    assert!(printed.contains(reached), "{printed}");
     let read = |arguments: &[&str]| {
         let mut command = Command::new("tar");
         let output = command.args(arguments).current_dir(&operator.folder).output().unwrap();
@@ -203,12 +203,12 @@ fn write_debug_bundle(operator: &Operator, reached: &str) -> String {
 fn grpcurl_alias_calls_methods(operator: &Operator) {
     let address = operator.endpoints.split(',').next().unwrap();
     let call = |rest: &str| operator.runs(&format!("grpcurl -plaintext {rest}"));
-    let (code, said, _) = call(&format!("{address} ledger.v1.Ledger/GetStatus"));
-    let status: Value = serde_json::from_str(&said).unwrap();
-    assert_eq!((code, &status["node"]["state"]), (0, &"NODE_STATE_READY".into()), "{said}");
+    let (code, output, _) = call(&format!("{address} ledger.v1.Ledger/GetStatus"));
+    let status: Value = serde_json::from_str(&output).unwrap();
+    assert_eq!((code, &status["node"]["state"]), (0, &"NODE_STATE_READY".into()), "{output}");
     let health = "grpc.health.v1.Health/Check";
-    let (code, said, _) = call(&format!("-d {{\"service\":\"liveness\"}} {address} {health}"));
-    assert!(code == 0 && said.contains("\"SERVING\""), "{said}");
+    let (code, output, _) = call(&format!("-d {{\"service\":\"liveness\"}} {address} {health}"));
+    assert!(code == 0 && output.contains("\"SERVING\""), "{output}");
     let (code, _, complaint) = call(&format!("-d {{\"service\":\"other\"}} {address} {health}"));
     assert!(code == 1 && complaint.contains("Code: NotFound"), "{complaint}");
     let (code, _, complaint) = call(&format!("-d {{\"servise\":\"\"}} {address} {health}"));
@@ -237,26 +237,26 @@ async fn operator_commands_diagnose_outages() {
     frozen_node_does_not_block_commands(&cluster, &operator).await;
 
     cluster.servers[2].kill();
-    let status = operator.says("ledger-admin cluster-status", 10);
+    let status = operator.reports("ledger-admin cluster-status", 10);
     assert!(status.starts_with("DEGRADED: node 2 is unreachable"), "{status}");
     assert!(status.contains("Do not stop a node.") && row(&status, "2")[1] == "unreachable");
-    let lag = operator.says("ledger-admin lag-report", 10);
+    let lag = operator.reports("ledger-admin lag-report", 10);
     assert!(lag.lines().any(|line| line.trim_end().ends_with("unreachable")), "{lag}");
-    let vault = operator.says("ledger-admin vault-status --namespace acme --vault 1", 10);
+    let vault = operator.reports("ledger-admin vault-status --namespace acme --vault 1", 10);
     assert!(vault.contains("nodes 0 and 1 are consistent and serving"), "{vault}");
     assert!(write_debug_bundle(&operator, "2 of 3 nodes").contains("unreachable.txt"));
 
     cluster.servers[1].kill();
-    let status = operator.says("ledger-admin cluster-status", 11);
+    let status = operator.reports("ledger-admin cluster-status", 11);
     assert!(status.contains("8 of 8 shards have no majority"), "{status}");
     assert!(status.contains("start node 1 or 2"), "{status}");
-    let vault = operator.says("ledger-admin vault-status --namespace acme --vault 1", 11);
+    let vault = operator.reports("ledger-admin vault-status --namespace acme --vault 1", 11);
     assert!(vault.contains("WRITES UNAVAILABLE: start node 1 or 2; node 0 serves"), "{vault}");
 
     cluster.servers[0].kill();
-    let (code, said, complaint) = operator.runs("ledger-admin cluster-status");
-    assert!(code == 1 && said.is_empty(), "{said}");
+    let (code, output, complaint) = operator.runs("ledger-admin cluster-status");
+    assert!(code == 1 && output.is_empty(), "{output}");
     assert!(complaint.starts_with("ledger-admin: no node responded"), "{complaint}");
     cluster.resume_all().await;
-    operator.says("ledger-admin cluster-status --wait-healthy 1m", 0);
+    operator.reports("ledger-admin cluster-status --wait-healthy 1m", 0);
 }

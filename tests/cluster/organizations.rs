@@ -59,8 +59,8 @@ async fn organizations_are_created_once_and_renamed(nodes: &[Node]) {
         assert_eq!((made.region.as_str(), made.member_nodes.len()), ("global", 3));
     }
     for (name, id) in [("globex", ORGANIZATION), ("acme", ORGANIZATION + 7)] {
-        let refused = organizations(&nodes[0]).create_organization(creation(name, id)).await;
-        assert_rejected(refused, Code::AlreadyExists, "NAMESPACE_EXISTS");
+        let rejected = organizations(&nodes[0]).create_organization(creation(name, id)).await;
+        assert_rejected(rejected, Code::AlreadyExists, "NAMESPACE_EXISTS");
     }
     let own = v1::CreateOrganizationRequest { slug: None, ..creation("own", 0) };
     let own = organizations(&nodes[1]).create_organization(own).await.unwrap().into_inner().slug;
@@ -72,18 +72,18 @@ async fn organizations_are_created_once_and_renamed(nodes: &[Node]) {
         ("slug", creation("b", 0)),
         ("name", creation("", 5)),
     ] {
-        let refused = organizations(&nodes[2]).create_organization(request).await.unwrap_err();
-        assert_eq!(field(&refused), wanted, "{refused:?}");
+        let rejected = organizations(&nodes[2]).create_organization(request).await.unwrap_err();
+        assert_eq!(field(&rejected), wanted, "{rejected:?}");
     }
 
     let request = renaming(ORGANIZATION, "initech");
     let renamed = organizations(&nodes[2]).update_organization(request).await;
     let renamed = renamed.unwrap().into_inner();
     assert_eq!((renamed.name.as_str(), renamed.config_version), ("initech", 2));
-    let refused = organizations(&nodes[0]).update_organization(renaming(ORGANIZATION, "own")).await;
-    assert_rejected(refused, Code::AlreadyExists, "NAMESPACE_EXISTS");
-    let refused = organizations(&nodes[0]).update_organization(renaming(4_711, "hooli")).await;
-    assert_eq!(refused.unwrap_err().code(), Code::NotFound);
+    let rejected = organizations(&nodes[0]).update_organization(renaming(ORGANIZATION, "own")).await;
+    assert_rejected(rejected, Code::AlreadyExists, "NAMESPACE_EXISTS");
+    let rejected = organizations(&nodes[0]).update_organization(renaming(4_711, "hooli")).await;
+    assert_eq!(rejected.unwrap_err().code(), Code::NotFound);
     for node in nodes {
         eventually("every node has the new name", async || {
             let lookup = v1::get_namespace_request::Lookup::Name("initech".to_owned());
@@ -135,12 +135,12 @@ async fn vaults_are_created_once_and_listed_in_pages(node: &Node) -> VaultRef {
     let too_many = v1::ListVaultPagesRequest { page_size: 10_001, ..Default::default() };
     assert_eq!(field(&vaults(node).list_vaults(too_many).await.unwrap_err()), "page_size");
     let too_many = v1::ListOrganizationsRequest { page_size: 10_001, ..Default::default() };
-    let refused = organizations(node).list_organizations(too_many).await.unwrap_err();
-    assert_eq!(field(&refused), "page_size");
+    let rejected = organizations(node).list_organizations(too_many).await.unwrap_err();
+    assert_eq!(field(&rejected), "page_size");
     let forged = Some(vec![7; 64]);
     let forged = v1::ListOrganizationsRequest { page_token: forged, ..Default::default() };
-    let refused = organizations(node).list_organizations(forged).await;
-    assert_rejected(refused, Code::InvalidArgument, "INVALID_PAGE_TOKEN");
+    let rejected = organizations(node).list_organizations(forged).await;
+    assert_rejected(rejected, Code::InvalidArgument, "INVALID_PAGE_TOKEN");
     VaultRef::new(ORGANIZATION, VAULT as u64)
 }
 
@@ -166,8 +166,8 @@ async fn vault_retention_can_be_updated(nodes: &[Node], vault: VaultRef) {
         }
     }
     let nothing_kept = update(v1::BlockRetentionMode::Compacted, 0);
-    let refused = vaults(&nodes[0]).update_vault(nothing_kept).await.unwrap_err();
-    assert_eq!(field(&refused), "retention_policy.retention_blocks");
+    let rejected = vaults(&nodes[0]).update_vault(nothing_kept).await.unwrap_err();
+    assert_eq!(field(&rejected), "retention_policy.retention_blocks");
     let own = v1::UpdateVaultRequest { namespace_id: wire(vault).0, ..Default::default() };
     assert_eq!(field(&vaults(&nodes[0]).update_vault(own).await.unwrap_err()), "vault_id");
 }
@@ -187,19 +187,19 @@ async fn relationships_are_checked_one_by_one(nodes: &[Node], vault: VaultRef) {
             let expected = v1::CheckRelationshipResponse { exists, checked_at_height: 1 };
             assert_eq!(found.into_inner(), expected, "{subject}");
         }
-        let refused = node.reads().check_relationship(request("")).await.unwrap_err();
-        assert_eq!(field(&refused), "subject");
+        let rejected = node.reads().check_relationship(request("")).await.unwrap_err();
+        assert_eq!(field(&rejected), "subject");
     }
     let vault_id = Some(v1::VaultId { id: 4_711 });
     let nowhere = v1::CheckRelationshipRequest { vault_id, ..request("user:ann") };
-    let refused = nodes[0].reads().check_relationship(nowhere).await;
-    assert_rejected(refused, Code::NotFound, "VAULT_NOT_FOUND");
+    let rejected = nodes[0].reads().check_relationship(nowhere).await;
+    assert_rejected(rejected, Code::NotFound, "VAULT_NOT_FOUND");
 }
 
 async fn organization_deletion_deletes_namespace(node: &Node) {
     let delete = || v1::DeleteOrganizationRequest { slug: slug(ORGANIZATION), caller: None };
-    let refused = organizations(node).delete_organization(delete()).await;
-    assert_rejected(refused, Code::FailedPrecondition, "NAMESPACE_NOT_EMPTY");
+    let rejected = organizations(node).delete_organization(delete()).await;
+    assert_rejected(rejected, Code::FailedPrecondition, "NAMESPACE_NOT_EMPTY");
     for id in [1, VAULT] {
         vaults(node).delete_vault(naming(VaultRef::new(ORGANIZATION, id as u64))).await.unwrap();
     }
@@ -295,9 +295,9 @@ async fn leader_watch_follows_failover_and_is_limited_per_client() {
     for _ in open.len() + 1..PER_CLIENT {
         open.push(watch(&node, None).await.unwrap());
     }
-    let refused = watch(&node, Some(vault)).await;
-    let refused = assert_rejected(refused, Code::ResourceExhausted, "TOO_MANY_WATCHES");
-    assert_eq!(facts_of(&refused)["limit"], "watches_per_client_max");
+    let rejected = watch(&node, Some(vault)).await;
+    let rejected = assert_rejected(rejected, Code::ResourceExhausted, "TOO_MANY_WATCHES");
+    assert_eq!(facts_of(&rejected)["limit"], "watches_per_client_max");
     let mut discovery = SystemDiscoveryServiceClient::new(node.channel.clone());
     let elsewhere =
         v1::WatchLeaderRequest { region: "ie-east-dublin".into(), ..Default::default() };

@@ -9,22 +9,22 @@ use serde_json::Value;
 
 use super::browser::Browser;
 use super::harness::*;
-use super::log_files::{Answer, ask};
+use super::log_files::{Reply, query};
 use super::operators::Operator;
 
 /// A name that the page must not interpret as HTML.
 const HOSTILE_NAME: &str = "<img src=x onerror=\"window.taken=1\">";
 const STORED: &str = "stored-value-of-a-customer";
 
-fn get(address: SocketAddr, path: &str) -> Answer {
-    ask(address, &format!("GET {path}"), "")
+fn get(address: SocketAddr, path: &str) -> Reply {
+    query(address, &format!("GET {path}"), "")
 }
 
 fn json(address: SocketAddr, path: &str) -> Result<Value, String> {
-    let answer = get(address, path);
-    let text = String::from_utf8(answer.body).unwrap();
+    let reply = get(address, path);
+    let text = String::from_utf8(reply.body).unwrap();
     assert!(!text.contains(STORED), "{path} shows what a vault contains");
-    if answer.status == 200 { Ok(serde_json::from_str(&text).unwrap()) } else { Err(text) }
+    if reply.status == 200 { Ok(serde_json::from_str(&text).unwrap()) } else { Err(text) }
 }
 
 /// The static files support conditional requests with `ETag`.
@@ -33,14 +33,14 @@ fn static_files_are_cacheable(address: SocketAddr) {
         let file = get(address, path);
         assert!(file.status == 200 && !file.body.is_empty(), "{path}: {}", file.head);
         let known = format!("if-none-match: {}\r\n", file.header("etag"));
-        let again = ask(address, &format!("GET {path}"), &known);
+        let again = query(address, &format!("GET {path}"), &known);
         assert!(again.status == 304 && again.body.is_empty(), "{path}: {}", again.head);
     }
 }
 
 /// The page's data matches `cluster-status`, and lists vaults by name with their latest blocks.
 async fn state_is_shown(operator: &Operator, address: SocketAddr, vault: VaultRef, height: u64) {
-    let printed = operator.says("ledger-admin cluster-status --wait-healthy 1m -o json", 0);
+    let printed = operator.reports("ledger-admin cluster-status --wait-healthy 1m -o json", 0);
     let printed: Value = serde_json::from_str(&printed).unwrap();
     let shown = eventually("the page reports a healthy cluster", async || {
         let shown = json(address, "/page/cluster")?;
@@ -79,14 +79,14 @@ async fn newest_block_is_proved(
 ) {
     let path = trust_file.to_str().unwrap();
     let export = format!("--trust-on-first-use --state-dir {path}.state trust export {path}");
-    operator.says(&format!("ledger-admin {export}"), 0);
+    operator.reports(&format!("ledger-admin {export}"), 0);
     let bundle = read_bundle(trust_file).unwrap().unwrap();
     let trust = get(address, "/page/trust").body;
     assert_eq!(trust, std::fs::read(trust_file).unwrap(), "the fingerprint is that of the file");
     for (vault, height) in [(vault, Some(height)), (VaultRef::SYSTEM, None)] {
         let proof = eventually("a proof is made", async || {
-            let answer = get(address, &format!("/page/proof/{vault}"));
-            if answer.status == 200 { Ok(answer.body) } else { Err(answer.text().to_owned()) }
+            let reply = get(address, &format!("/page/proof/{vault}"));
+            if reply.status == 200 { Ok(reply.body) } else { Err(reply.text().to_owned()) }
         })
         .await;
         let now = now_seconds();
@@ -95,9 +95,9 @@ async fn newest_block_is_proved(
         assert_eq!((values.vault, values.keys.len()), (vault, 0));
         assert!(height.is_none_or(|height| values.proved.block.header.height == height));
     }
-    let answer = get(address, "/page/proof/77/1");
-    let is_named = answer.text().contains("no replica of vault 77/1");
-    assert!(answer.status == 404 && is_named, "{}", answer.text());
+    let reply = get(address, "/page/proof/77/1");
+    let is_named = reply.text().contains("no replica of vault 77/1");
+    assert!(reply.status == 404 && is_named, "{}", reply.text());
 }
 
 /// In a browser, the page shows the cluster, verifies a proof, and rejects the same proof with one byte changed.
@@ -138,7 +138,7 @@ async fn browser_verifies_uploaded_files(
     let (trust_path, path) = (trust.to_str().unwrap(), proof.to_str().unwrap());
     let VaultRef { namespace, vault } = vault;
     let read = format!("get -n {namespace} -v {vault} -k key --save-proof {path}");
-    operator.says(&format!("ledger-admin --trust {trust_path} --state-dir {path}.state {read}"), 0);
+    operator.reports(&format!("ledger-admin --trust {trust_path} --state-dir {path}.state {read}"), 0);
     browser.choose("#trust-file", trust);
     browser.shows("#source", "the keys in cluster.trust").await;
     browser.choose("#proof-file", &proof);
@@ -147,7 +147,7 @@ async fn browser_verifies_uploaded_files(
     let read = format!("list relationships -n {namespace} -v {vault} --resource doc:other -o json");
     let files =
         format!("--trust {trust_path} --state-dir {path}.state --save-proof {}", list.display());
-    let summary = operator.says(&format!("ledger-admin {read} {files}"), 0);
+    let summary = operator.reports(&format!("ledger-admin {read} {files}"), 0);
     let summary: Value = serde_json::from_str(&summary).unwrap();
     browser.choose("#proof-file", &list);
     let shown = browser.shows("#outcome", r#"relationships with resource "doc:other""#).await;

@@ -105,8 +105,8 @@ async fn assert_isolated(cluster: &Cluster, number: usize, vault: VaultRef) {
         ledger.watch_changes(naming(vault)),
     );
     assert_rejected(resolved, Code::Unavailable, "NO_LEADER");
-    let refusal = assert_rejected(read, Code::Unavailable, "NO_LEADER");
-    assert!(refusal.message().contains("has no leader"), "{refusal:?}");
+    let rejection = assert_rejected(read, Code::Unavailable, "NO_LEADER");
+    assert!(rejection.message().contains("has no leader"), "{rejection:?}");
     assert_eq!(health.unwrap().into_inner().status(), v1::HealthStatus::Degraded);
     assert_rejected(watch, Code::Unavailable, "NO_QUORUM");
 }
@@ -162,17 +162,17 @@ async fn partitioned_node_ends_watches_and_claims_no_leader_or_readiness() {
     assert!(matches!(notice, ChangeNotice::Block { height: 2, .. }), "{notice:?}");
     assert_isolated(&cluster, victim, vault).await;
     let operator = Operator::of(&cluster);
-    operator.eventually_says("ledger-admin cluster-status", 10, "no contact with the leader").await;
+    operator.eventually_reports("ledger-admin cluster-status", 10, "no contact with the leader").await;
 
     // The relay finds a replica with a quorum, and reports the loss of that node as retryable.
     let mut relayed = watch_blocks(&relay, vault).await;
     assert_eq!(relayed.message().await.unwrap().unwrap().height, 2);
     drop(cut.send_replace(Box::new(|_, _| true)));
     assert_why(&end_of(relayed).await, Code::Unavailable, "NOT_READY");
-    operator.eventually_says("ledger-admin cluster-status", 11, "no leader is elected").await;
+    operator.eventually_reports("ledger-admin cluster-status", 11, "no leader is elected").await;
 
     drop(cut.send_replace(Box::new(|_, _| false)));
-    operator.says("ledger-admin cluster-status --wait-healthy 1m", 0);
+    operator.reports("ledger-admin cluster-status --wait-healthy 1m", 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -183,7 +183,7 @@ async fn stalled_vault_move_ends_watches_and_is_reported_as_an_outage() {
     let (client, operator) = (cluster.client().await, Operator::of(&cluster));
     let [_, target] = siblings(&client, vault).await;
     // A deliberate single node has all the redundancy that was configured.
-    operator.says("ledger-admin cluster-status --wait-healthy 1m", 0);
+    operator.reports("ledger-admin cluster-status --wait-healthy 1m", 0);
     let blocks = watch_blocks(&cluster.node(0), vault).await;
 
     points.set("handover::adopted_by_nobody=return").await;
@@ -191,13 +191,13 @@ async fn stalled_vault_move_ends_watches_and_is_reported_as_an_outage() {
         async move { client.move_vaults(&[vault], target, false, Some(PAUSE_MAX_MS)).await };
     let moving = tokio::spawn(moving);
     assert_why(&end_of(blocks).await, Code::Unavailable, "WRONG_SHARD");
-    let said = operator.says("ledger-admin vault-status --namespace frozen --vault 1", 11);
-    assert!(said.contains("WRITES UNAVAILABLE: the vault is frozen by a move"), "{said}");
+    let output = operator.reports("ledger-admin vault-status --namespace frozen --vault 1", 11);
+    assert!(output.contains("WRITES UNAVAILABLE: the vault is frozen by a move"), "{output}");
     let stalled = "a vault move is stalled, 1 vault does not accept writes";
-    operator.eventually_says("ledger-admin cluster-status", 11, stalled).await;
+    operator.eventually_reports("ledger-admin cluster-status", 11, stalled).await;
 
     points.set("").await;
-    operator.says("ledger-admin cluster-status --wait-healthy 1m", 0);
+    operator.reports("ledger-admin cluster-status --wait-healthy 1m", 0);
     cluster.node(0).put_with_retry(vault, "key", b"1").await;
     moving.abort();
 }

@@ -90,9 +90,9 @@ async fn historical_proofs_and_verified_lists_match_model() {
             let (proved_at, items) = list(&reader, vault, everything(), at).await;
             assert_eq!((proved_at, &as_model(&items)), (height, model), "node {number}");
             let keys = ["every", "key/00/1", "key/11/0"].map(StateKey::entity);
-            let answer = reader.verified_get(vault, &keys, at).await.unwrap();
-            assert_eq!(answer.proved.block.header.height, height);
-            for (key, value) in keys.iter().zip(answer.values()) {
+            let reply = reader.verified_get(vault, &keys, at).await.unwrap();
+            assert_eq!(reply.proved.block.header.height, height);
+            for (key, value) in keys.iter().zip(reply.values()) {
                 let wanted = model.get(StateKey::as_entity(key.as_bytes()).unwrap());
                 match value {
                     VerifiedValue::Present { value, .. } => assert_eq!(Some(value), wanted),

@@ -23,9 +23,9 @@ const SNAPSHOT: &str = "/data/backups/snapshot-20240115.tar.gz";
 async fn pods_of_the_manifest_found_a_cluster_and_are_operated_as_the_guide_says() {
     let needed = "ip link add br0 type bridge && mount -t tmpfs tmpfs /run && setpriv --version";
     let run = || run_isolated("cluster::pods::inside_of_namespaces", needed);
-    let Some(said) = tokio::task::block_in_place(run) else { return };
-    eprintln!("in namespaces:\n{}", said.trim_end());
-    assert!(said.contains("all pods were operated"));
+    let Some(output) = tokio::task::block_in_place(run) else { return };
+    eprintln!("in namespaces:\n{}", output.trim_end());
+    assert!(output.contains("all pods were operated"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -88,8 +88,8 @@ fn commands_of_the_guide_work(pods: &[Pod]) {
     } else {
         ledger_test_support::skip("the guide's nc command", "nc is not installed");
     }
-    let said = pods[0].exec("ledger-admin cluster-status --wait-healthy 1m");
-    assert!(said.starts_with("OK: 3 nodes, 8 shards"), "{said}");
+    let output = pods[0].exec("ledger-admin cluster-status --wait-healthy 1m");
+    assert!(output.starts_with("OK: 3 nodes, 8 shards"), "{output}");
     let lag = pods[1].exec("ledger-admin lag-report");
     assert!(lag.contains("LAST CONTACT"), "{lag}");
     let logs = pods[2].exec("ledger-admin logs --since 1h");
@@ -123,8 +123,8 @@ async fn rolling_restart(pods: &mut [Pod]) {
         server.resume().unwrap();
         server.wait_ready(READY_TIMEOUT).await.unwrap();
     }
-    let said = pods[0].exec("ledger-admin cluster-status --wait-healthy 1m");
-    assert!(said.starts_with("OK: 3 nodes"), "{said}");
+    let output = pods[0].exec("ledger-admin cluster-status --wait-healthy 1m");
+    assert!(output.starts_with("OK: 3 nodes"), "{output}");
     for key in ["colour", "restarted-0", "restarted-1", "restarted-2"] {
         pods[0].exec(&format!("ledger-cli get -n acme -v 1 --key {key} --trust-on-first-use"));
     }
@@ -144,8 +144,8 @@ async fn scale(machine: &Machine, manifest: &Manifest, pods: &mut Vec<Pod>) {
     for pod in &mut pods[3..] {
         assert!(pod.server_mut().wait_exit(WAIT_MAX).await.unwrap().success());
     }
-    let said = pods[0].exec("ledger-admin cluster-status --wait-healthy 1m");
-    assert!(said.starts_with("OK: 3 nodes"), "{said}");
+    let output = pods[0].exec("ledger-admin cluster-status --wait-healthy 1m");
+    assert!(output.starts_with("OK: 3 nodes"), "{output}");
 
     for pod in &mut pods[3..] {
         pod.server_mut().resume().unwrap();
@@ -186,11 +186,11 @@ async fn terminate_surplus_pods(pods: &mut [Pod]) {
 
 async fn all_have_replicas(pods: &[Pod]) {
     placed("all nodes have replicas", || async {
-        let said = pods[0].try_exec("ledger-cli node list -o json")?;
-        let listed: Value = serde_json::from_str(&said).unwrap();
+        let output = pods[0].try_exec("ledger-cli node list -o json")?;
+        let listed: Value = serde_json::from_str(&output).unwrap();
         let nodes = listed["nodes"].as_array().unwrap();
         let used = nodes.iter().filter(|node| node["shards"] != 0).count();
-        if used == pods.len() { Ok(()) } else { Err(said) }
+        if used == pods.len() { Ok(()) } else { Err(output) }
     })
     .await;
 }

@@ -72,18 +72,18 @@ fn assert_no_byte_can_change(proof: &SavedProof, bundle: &ledger_proof::TrustBun
         checked.map(|checked| checked.into_values().expect("it is about keys"))
     };
     let honest = check(&bytes).unwrap();
-    let mut refused = 0;
+    let mut rejected = 0;
     for place in 0..bytes.len() {
-        let mut damaged = bytes.clone();
-        damaged[place] ^= 0x10;
-        match check(&damaged) {
-            Err(_) => refused += 1,
+        let mut corrupt = bytes.clone();
+        corrupt[place] ^= 0x10;
+        match check(&corrupt) {
+            Err(_) => rejected += 1,
             Ok(checked) => {
                 assert_eq!(checked.vault, honest.vault, "byte {place}");
                 assert_eq!(checked.proved.values, honest.proved.values, "byte {place}");
                 // A key that is proved absent may be renamed to another absent key, and to no other.
-                let answers = checked.keys.iter().zip(&honest.keys).zip(&checked.proved.values);
-                for ((found, wanted), value) in answers {
+                let replies = checked.keys.iter().zip(&honest.keys).zip(&checked.proved.values);
+                for ((found, wanted), value) in replies {
                     let is_absent = *value == VerifiedValue::Absent && !keys()[..2].contains(found);
                     assert!(found == wanted || is_absent, "byte {place}: {found:?}");
                 }
@@ -93,7 +93,7 @@ fn assert_no_byte_can_change(proof: &SavedProof, bundle: &ledger_proof::TrustBun
             }
         }
     }
-    assert!(refused * 10 > bytes.len() * 9, "{refused} of {} changes rejected", bytes.len());
+    assert!(rejected * 10 > bytes.len() * 9, "{rejected} of {} changes rejected", bytes.len());
     for length in [0, 1, 16, bytes.len() / 2, bytes.len() - 1] {
         assert!(check(&bytes[..length]).is_err(), "{length} bytes");
     }
@@ -115,32 +115,32 @@ async fn proofs_verify_through_every_node_and_across_restarts() {
         let newcomer_dir = cluster.directory(&format!("newcomer-{number}"));
         let newcomer = client(vec![server.address()], &newcomer_dir).await;
         for reader in [&everyone, &newcomer] {
-            let answer = reader.verified_get(vault, &keys(), fresh).await.unwrap();
-            assert_values(answer.values(), &value, last);
-            assert!(answer.proved.block.header.height >= last);
+            let reply = reader.verified_get(vault, &keys(), fresh).await.unwrap();
+            assert_values(reply.values(), &value, last);
+            assert!(reply.proved.block.header.height >= last);
         }
         let own = VerifiedOptions { min_height: last, ..VerifiedOptions::default() };
-        let answer = newcomer.verified_get(vault, &keys(), own).await.unwrap();
-        assert_values(answer.values(), &value, last);
+        let reply = newcomer.verified_get(vault, &keys(), own).await.unwrap();
+        assert_values(reply.values(), &value, last);
     }
-    let answer = everyone.verified_get(vault, &keys(), fresh).await.unwrap();
+    let reply = everyone.verified_get(vault, &keys(), fresh).await.unwrap();
     let bundle = everyone.trust_bundle().await.unwrap();
-    assert_no_byte_can_change(&answer.saved_proof(), &bundle);
+    assert_no_byte_can_change(&reply.saved_proof(), &bundle);
 
     // The `_system` vault is proved the same way.
     let entity = StateKey::entity(&format!("vault/{}/{}", vault.namespace, vault.vault));
-    let answer = everyone.verified_get(VaultRef::SYSTEM, &[entity], fresh).await.unwrap();
-    assert!(matches!(answer.values(), [VerifiedValue::Present { .. }]));
+    let reply = everyone.verified_get(VaultRef::SYSTEM, &[entity], fresh).await.unwrap();
+    assert!(matches!(reply.values(), [VerifiedValue::Present { .. }]));
 
     cluster.kill_all();
     cluster.resume_all().await;
     // A checkpoint remembered from before the crash must be extended by later ones.
     let remembering = client(cluster.addresses(), &state_dir).await;
-    let answer = remembering.verified_get(vault, &keys(), fresh).await.unwrap();
-    assert_values(answer.values(), b"value 2", last);
+    let reply = remembering.verified_get(vault, &keys(), fresh).await.unwrap();
+    assert_values(reply.values(), b"value 2", last);
     write(&remembering, vault, b"after").await;
-    let answer = remembering.verified_get(vault, &keys()[..1], fresh).await.unwrap();
-    assert!(matches!(answer.values(), [VerifiedValue::Present { value, .. }] if value == b"after"));
+    let reply = remembering.verified_get(vault, &keys()[..1], fresh).await.unwrap();
+    assert!(matches!(reply.values(), [VerifiedValue::Present { value, .. }] if value == b"after"));
 }
 
 /// A client that trusts one cluster rejects all others.

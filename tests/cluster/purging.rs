@@ -99,10 +99,10 @@ async fn wait_awaiting(cluster: &Cluster, count: f64) {
     }
 }
 
-async fn is_sound(node: &Node, vault: VaultRef) {
+async fn is_intact(node: &Node, vault: VaultRef) {
     let request = v1::CheckIntegrityRequest { full_check: true, ..about(vault) };
-    let answer = node.admin().check_integrity(request).await.unwrap().into_inner();
-    assert!(answer.healthy, "{answer:?}");
+    let reply = node.admin().check_integrity(request).await.unwrap().into_inner();
+    assert!(reply.healthy, "{reply:?}");
 }
 
 async fn fill(node: &Node, vaults: &[VaultRef]) {
@@ -159,7 +159,7 @@ async fn purge_removes_deleted_vault_everywhere_after_retention() {
         eventually("the deletion is idempotent", || delete_vault(&node, gone)).await;
         let all = [(1, v1::VaultStatus::Deleted), (2, v1::VaultStatus::Active)];
         assert_eq!(listed(&node, namespace, true).await, all);
-        is_sound(&node, stays).await;
+        is_intact(&node, stays).await;
         node.put_with_retry(stays, "after", b"1").await;
     }
     assert_eq!(cluster.vaults("kept", 1).await, [VaultRef { namespace, vault: VaultId(3) }]);
@@ -173,7 +173,7 @@ async fn purge_removes_deleted_vault_everywhere_after_retention() {
     for node in cluster.nodes() {
         is_rejected(&node, gone, "VAULT_DELETED").await;
         node.put_with_retry(stays, "once more", b"1").await;
-        is_sound(&node, stays).await;
+        is_intact(&node, stays).await;
     }
 }
 
@@ -218,7 +218,7 @@ async fn purge_reaches_lagging_node_by_log_and_by_snapshot() {
     for node in cluster.nodes() {
         is_rejected(&node, by_log, "VAULT_DELETED").await;
         is_rejected(&node, by_snapshot, "VAULT_DELETED").await;
-        is_sound(&node, stays).await;
+        is_intact(&node, stays).await;
     }
     for number in 0..3 {
         cluster.servers[number].stop().await.unwrap();

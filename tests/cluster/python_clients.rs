@@ -51,8 +51,8 @@ async fn a_client_without_our_code_finds_its_way_on_every_node() {
     let Some(python) = Python::find() else { return };
     let cluster = Cluster::start(3).await;
     for address in cluster.addresses() {
-        let said = python.run("tests/python/generic_client.py", &address, Path::new("")).await;
-        assert_eq!(said, "a client without our code wrote and read\n");
+        let output = python.run("tests/python/generic_client.py", &address, Path::new("")).await;
+        assert_eq!(output, "a client without our code wrote and read\n");
     }
 }
 
@@ -63,7 +63,7 @@ async fn the_python_example_works_with_stubs_made_from_the_protocol_files() {
     let cluster = Cluster::start(1).await;
     let stubs = cluster.directory("stubs");
     python.run("examples/python/generate.py", stubs.to_str().unwrap(), Path::new("")).await;
-    let said = python.run("examples/python/walkthrough.py", &cluster.addresses()[0], &stubs).await;
-    let lines: Vec<&str> = said.lines().filter_map(|line| line.split(':').next()).collect();
-    assert_eq!(lines, ["written", "read", "refused", "listed", "watched"], "{said}");
+    let output = python.run("examples/python/walkthrough.py", &cluster.addresses()[0], &stubs).await;
+    let lines: Vec<&str> = output.lines().filter_map(|line| line.split(':').next()).collect();
+    assert_eq!(lines, ["written", "read", "refused", "listed", "watched"], "{output}");
 }

@@ -83,15 +83,15 @@ async fn diverged_replica_is_quarantined() {
     let line = format!("ledger-admin vault-status -n forged -v {}", vault.vault.0);
     let operator = Operator::of(&cluster);
     let quarantined = format!("shard 1: vaults are in quarantine on node {victim}");
-    operator.eventually_says("ledger-admin cluster-status", 10, &quarantined).await;
-    let said = operator.says(&line, 10);
-    assert!(said.contains(&format!("DIVERGED on node {victim} since block ")), "{said}");
+    operator.eventually_reports("ledger-admin cluster-status", 10, &quarantined).await;
+    let output = operator.reports(&line, 10);
+    assert!(output.contains(&format!("DIVERGED on node {victim} since block ")), "{output}");
     let healthy = format!(
         "; nodes {} and {} are consistent and serving",
         rest[0].min(rest[1]),
         rest[0].max(rest[1])
     );
-    assert!(said.contains(&healthy), "{said}");
+    assert!(output.contains(&healthy), "{output}");
 
     until("another node leads", || cluster.leader(1), |leader| *leader != victim).await;
     // Requests to this node are forwarded to a replica with the true history.
@@ -99,7 +99,7 @@ async fn diverged_replica_is_quarantined() {
     let read = async || cluster.node(victim).read(vault, "key").await;
     assert_eq!(eventually("the node forwards reads", read).await, Some(b"through it".to_vec()));
     let here = cluster.replicas()[victim].tip(vault).await.unwrap_err();
-    let ledger_cli::replicas::ReplicaError::Refused { status, .. } = here else { panic!("{here}") };
+    let ledger_cli::replicas::ReplicaError::Rejected { status, .. } = here else { panic!("{here}") };
     assert_eq!(why(&status), (Code::FailedPrecondition, "VAULT_UNAVAILABLE".to_owned()));
     // The node's other vaults still work, and the rest of the cluster agrees.
     let last = cluster.node(victim).put_with_retry(other, "key", b"untouched").await;
@@ -179,8 +179,8 @@ async fn repair_by_force(
 
     let line = format!("ledger-admin recover-vault --namespace forged --vault {}", vault.vault.0);
     points.set("snapshot::fetch_begin=pause\nrepair::compare=return\n").await;
-    let said = operator.says(&format!("{line} --no-wait"), 0);
-    assert!(said.contains(&format!("node {victim}: the vault is being rebuilt")), "{said}");
+    let output = operator.reports(&format!("{line} --no-wait"), 0);
+    assert!(output.contains(&format!("node {victim}: the vault is being rebuilt")), "{output}");
     eventually("the state of the shard is fetched", async || {
         let shards = cluster.node(victim).shards().await?;
         match shards[&1].snapshot_phase() {
@@ -196,15 +196,15 @@ async fn repair_by_force(
     }
     points.set("repair::compare=return\n").await;
     let failed = format!("node {victim}: the state of the shard's leader also differs");
-    let said = operator.says(&line, 10);
-    assert!(said.contains(&failed), "{said}");
+    let output = operator.reports(&line, 10);
+    assert!(output.contains(&failed), "{output}");
 
     points.set("").await;
-    let said = operator.says(&line, 10);
-    assert!(said.contains(&failed), "it is not tried again by itself: {said}");
+    let output = operator.reports(&line, 10);
+    assert!(output.contains(&failed), "it is not tried again by itself: {output}");
     assert_eq!(diverged(cluster, victim).await, 1.0);
-    let said = operator.says(&format!("{line} --force"), 0);
-    assert!(said.contains(&format!("node {victim}: repaired; the replica matches")), "{said}");
+    let output = operator.reports(&format!("{line} --force"), 0);
+    assert!(output.contains(&format!("node {victim}: repaired; the replica matches")), "{output}");
     assert_eq!(diverged(cluster, victim).await, 0.0);
 
     load.wait_more(5).await;
@@ -224,8 +224,8 @@ async fn quarantined_vault_is_repaired_from_peers() {
     let victim = bystander(&cluster).await;
     let operator = Operator::of(&cluster);
     let line = format!("ledger-admin recover-vault --namespace forged --vault {}", vault.vault.0);
-    let said = operator.says(&line, 0);
-    assert!(said.contains(&format!("node {victim}: the vault is not in quarantine")), "{said}");
+    let output = operator.reports(&line, 0);
+    assert!(output.contains(&format!("node {victim}: the vault is not in quarantine")), "{output}");
 
     let points = Points::new();
     let (name, file) = points.setting();
@@ -246,6 +246,6 @@ async fn quarantined_vault_is_repaired_from_peers() {
     wait_healthy(&cluster, victim, vault).await;
 
     cluster.servers[victim].kill();
-    let said = operator.says(&line, 10);
-    assert!(said.contains(&format!("node {victim}: did not respond")), "{said}");
+    let output = operator.reports(&line, 10);
+    assert!(output.contains(&format!("node {victim}: did not respond")), "{output}");
 }

@@ -10,7 +10,7 @@ use ledger_proof::system_entity::recovery_key;
 use ledger_proto::internal::ProposeOutcome;
 use ledger_shard::rows::vault_row_key;
 use ledger_shard::system::ReopenVaults;
-use ledger_shard::system::hand_over::vault_move_key;
+use ledger_shard::system::vault_move::vault_move_key;
 use ledger_shard::{Family, RowWrite, SystemCommand};
 use ledger_types::ShardId;
 
@@ -112,16 +112,16 @@ async fn quorum_recovery_resumes_cluster_from_last_node() {
     resume_alone(&mut cluster, 0).await;
     let operator = Operator::of(&cluster);
     let export = format!("ledger-admin export {} --at-height 1 -", place(vaults[0]));
-    assert!(operator.says(&export, 0).contains("kept"), "an export at a height needs no leader");
+    assert!(operator.reports(&export, 0).contains("kept"), "an export at a height needs no leader");
 
     let plan = tool.json("recover-quorum --lost 1,2");
     let shards = plan["shards"].as_array().unwrap();
     assert_eq!((&plan["recovered"], shards.len()), (&false.into(), 4));
     assert!(shards.iter().all(|one| one["survivors"][0]["node"] == "0"), "{plan}");
-    tool.refuses("recover-quorum --lost 1,2 --confirm 00", 64, &[&cluster_id]);
+    tool.rejects("recover-quorum --lost 1,2 --confirm 00", 64, &[&cluster_id]);
     // Even without a `_system` quorum, a node is declared lost only if it is named.
     let line = format!("recover-quorum --lost 1 --confirm {cluster_id}");
-    tool.refuses(&line, 1, &["declare it lost as well"]);
+    tool.rejects(&line, 1, &["declare it lost as well"]);
     let line = format!("recover-quorum --lost 1,2 --confirm {cluster_id}");
     let done = until_done(&tool, &line).await;
     assert_eq!(done["recovered"], true, "{done}");
@@ -133,7 +133,7 @@ async fn quorum_recovery_resumes_cluster_from_last_node() {
         node.put_with_retry(*vault, "after", b"2").await;
     }
     assert_eq!(node.read(vaults[0], "lost").await.unwrap(), None);
-    operator.eventually_says("ledger-admin cluster-status", 10, "4 shards: 1 of 3 replicas").await;
+    operator.eventually_reports("ledger-admin cluster-status", 10, "4 shards: 1 of 3 replicas").await;
     assert_eq!(cluster.metric(0, "ledger_shards_under_replicated").await, 4.0);
     // A client that trusted the lost quorum needs a new trust file.
     tool.fails(&format!("get {} --key kept", place(vaults[0])), 2);
@@ -171,15 +171,15 @@ async fn quorum_recovery_finishes_despite_corrupt_moving_vault() {
         cluster.node(0).put_with_retry(vault, "kept", b"1").await;
     }
     cluster.level(&vaults).await;
-    let [unwanted, sound, damaged] = vaults;
+    let [unwanted, sound, corrupt] = vaults;
     let (tool, cluster_id) = (Tool::of(&cluster), cluster_id(&cluster, 0).await);
-    begin_vault_move(&cluster, &tool, damaged, ShardId(2)).await;
+    begin_vault_move(&cluster, &tool, corrupt, ShardId(2)).await;
     for number in 0..3 {
         set_crash_step(&mut cluster, number, None);
         cluster.servers[number].kill();
     }
     let store = open_store(&cluster.servers[0].spec().data_dir);
-    for vault in [unwanted, damaged] {
+    for vault in [unwanted, corrupt] {
         let (family, key) = (Family::Vaults, vault_row_key(vault));
         store.write(&[RowWrite { family, key, value: Some(b"damaged".to_vec()) }]).unwrap();
     }
@@ -262,9 +262,9 @@ async fn quorum_recovery_of_one_shard_affects_only_lost_history() {
     for vault in [hit, other, spared] {
         tool.json(&get(vault, "kept"));
     }
-    tool.refuses("recover-quorum --lost 1,2", 1, &["CHANGE_REFUSED", "was recently reachable"]);
+    tool.rejects("recover-quorum --lost 1,2", 1, &["CHANGE_REFUSED", "was recently reachable"]);
 
-    let survivor = probe(cluster.addresses()[0].as_str()).await.founder.unwrap().store_id;
+    let survivor = probe(cluster.addresses()[0].as_str()).await.initial_member.unwrap().store_id;
     // Any write that node 0 lacks is lost with the other two nodes.
     eventually("node 0 catches up", async || {
         let replicas = cluster.replicas();
@@ -308,15 +308,15 @@ async fn quorum_recovery_of_one_shard_affects_only_lost_history() {
     cluster.node(0).put_with_retry(kept, "after", b"2").await;
     assert_eq!(cluster.node(3).read(kept, "kept").await.unwrap().as_deref(), Some(&b"1"[..]));
     // A client that saw the lost write gets an error that reports the loss. Other clients are unaffected.
-    tool.refuses(&get(hit, "kept"), 2, &["history may have been lost"]);
+    tool.rejects(&get(hit, "kept"), 2, &["history may have been lost"]);
     for vault in [other, spared] {
         tool.json(&get(vault, "kept"));
     }
     // The lost nodes' old disks are rejected, and the shard returns to three replicas.
     for number in [1, 2] {
         cluster.servers[number].resume().unwrap();
-        let said = rejection_of(&mut cluster.servers[number]).await;
-        assert!(said.contains("was removed from the cluster"), "{said}");
+        let output = rejection_of(&mut cluster.servers[number]).await;
+        assert!(output.contains("was removed from the cluster"), "{output}");
     }
     wait_three_voters(&client, &["1", "2"]).await;
     cluster.node(4).put_with_retry(hit, "last", b"3").await;

@@ -13,7 +13,7 @@ use tonic::Status;
 use tonic::codegen::http::{Method, Request};
 
 /// Client-side timeout, far above any expected latency.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(20);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a started stream is read. A stream may have nothing to send, which is no error.
 const STREAM_TIME: Duration = Duration::from_millis(100);
 
@@ -105,7 +105,7 @@ impl Line {
         is_stream: bool,
     ) -> Result<ServerResponse, h2::Error> {
         let calling = self.call_unbounded(path, body, headers, is_stream);
-        tokio::time::timeout(ANSWER_TIME_MAX, calling).await.unwrap_or(Ok(ServerResponse::Nothing))
+        tokio::time::timeout(REPLY_TIMEOUT, calling).await.unwrap_or(Ok(ServerResponse::Nothing))
     }
 
     /// Sends `body` as the client's whole side of a stream, and reads the response to its end. `None` on timeout.
@@ -116,20 +116,20 @@ impl Line {
         body: Bytes,
     ) -> Result<Option<Conversation>, h2::Error> {
         let conversing = async {
-            let mut answer = match self.send(path, body, &[]).await? {
-                Ok(answer) => answer,
+            let mut reply = match self.send(path, body, &[]).await? {
+                Ok(reply) => reply,
                 Err(status) => return Ok(Some(Conversation { messages: Vec::new(), status })),
             };
             let mut bytes = BytesMut::new();
-            while let Some(chunk) = answer.data().await {
+            while let Some(chunk) = reply.data().await {
                 let chunk = chunk?;
-                answer.flow_control().release_capacity(chunk.len())?;
+                reply.flow_control().release_capacity(chunk.len())?;
                 bytes.put(chunk);
             }
-            let status = rest_of(&mut answer).await?.expect("gRPC answers end with a status");
+            let status = rest_of(&mut reply).await?.expect("gRPC answers end with a status");
             Ok(Some(Conversation { messages: unframed(bytes.freeze()), status }))
         };
-        tokio::time::timeout(ANSWER_TIME_MAX, conversing).await.unwrap_or(Ok(None))
+        tokio::time::timeout(REPLY_TIMEOUT, conversing).await.unwrap_or(Ok(None))
     }
 
     async fn call_unbounded(
@@ -139,18 +139,18 @@ impl Line {
         headers: &[(&'static str, &str)],
         is_stream: bool,
     ) -> Result<ServerResponse, h2::Error> {
-        let mut answer = match self.send(path, body, headers).await? {
-            Ok(answer) => answer,
+        let mut reply = match self.send(path, body, headers).await? {
+            Ok(reply) => reply,
             Err(status) => return Ok(ServerResponse::Status(status)),
         };
         if is_stream {
-            match tokio::time::timeout(STREAM_TIME, answer.data()).await {
+            match tokio::time::timeout(STREAM_TIME, reply.data()).await {
                 Ok(Some(Err(error))) => return Err(error),
                 Ok(None) => {}
                 _ => return Ok(ServerResponse::Stream),
             }
         }
-        let status = rest_of(&mut answer).await?.expect("gRPC answers end with a status");
+        let status = rest_of(&mut reply).await?.expect("gRPC answers end with a status");
         Ok(ServerResponse::Status(status))
     }
 
@@ -164,18 +164,18 @@ impl Line {
         let (response, mut stream) = self.begin(path, headers).await?;
         // A server that rejects with a trailers-only response may close the stream before the message is sent.
         let _ = stream.send_data(body, true);
-        let (head, answer) = response.await?.into_parts();
-        Ok(Status::from_header_map(&head.headers).map_or(Ok(answer), Err))
+        let (head, reply) = response.await?.into_parts();
+        Ok(Status::from_header_map(&head.headers).map_or(Ok(reply), Err))
     }
 }
 
 /// Reads the rest of a response, and returns the status in its trailers.
-pub(crate) async fn rest_of(answer: &mut RecvStream) -> Result<Option<Status>, h2::Error> {
-    while let Some(chunk) = answer.data().await {
+pub(crate) async fn rest_of(reply: &mut RecvStream) -> Result<Option<Status>, h2::Error> {
+    while let Some(chunk) = reply.data().await {
         let len = chunk?.len();
-        answer.flow_control().release_capacity(len)?;
+        reply.flow_control().release_capacity(len)?;
     }
-    let trailers = answer.trailers().await?;
+    let trailers = reply.trailers().await?;
     Ok(trailers.and_then(|trailers| Status::from_header_map(&trailers)))
 }
 

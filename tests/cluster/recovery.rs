@@ -254,7 +254,7 @@ async fn snapshot_transfer_survives_sender_kill() {
 
 async fn hibernated(node: &Node) -> BTreeSet<u64> {
     let shards = node.shards().await.unwrap();
-    shards.into_iter().filter(|(_, status)| status.is_asleep).map(|(shard, _)| shard).collect()
+    shards.into_iter().filter(|(_, status)| status.is_hibernated).map(|(shard, _)| shard).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]

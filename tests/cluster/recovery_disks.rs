@@ -26,8 +26,8 @@ const SILENCE: Duration = Duration::from_secs(10);
 const FRESH: VerifiedOptions = VerifiedOptions::linearizable();
 
 /// Asserts that the CLI printed a key's value as verified.
-fn assert_verified(answer: &Value, value: &str) {
-    assert_eq!((&answer["verified"], &answer["items"][0]["value"]), (&true.into(), &value.into()));
+fn assert_verified(reply: &Value, value: &str) {
+    assert_eq!((&reply["verified"], &reply["items"][0]["value"]), (&true.into(), &value.into()));
 }
 
 /// Node ID and store ID of each node.
@@ -43,8 +43,8 @@ async fn identities(cluster: &Cluster) -> Vec<(u64, String)> {
 /// The entity of a node in `_system`, read with proof.
 async fn registered(client: &Client, node: u64) -> NodeEntity {
     let key = StateKey::entity(&node_key(NodeId(node)));
-    let answer = client.verified_get(VaultRef::SYSTEM, &[key], FRESH).await.unwrap();
-    let VerifiedValue::Present { value, .. } = &answer.values()[0] else { panic!("{answer:?}") };
+    let reply = client.verified_get(VaultRef::SYSTEM, &[key], FRESH).await.unwrap();
+    let VerifiedValue::Present { value, .. } = &reply.values()[0] else { panic!("{reply:?}") };
     NodeEntity::decode(value).unwrap()
 }
 
@@ -54,7 +54,7 @@ async fn wait_voters(cluster: &Cluster, expected: &BTreeSet<u64>) {
         for (number, node) in cluster.nodes().iter().enumerate() {
             let shards = node.shards().await?;
             let unstable =
-                shards.values().find(|status| !is_settled(status, expected) || status.is_asleep);
+                shards.values().find(|status| !is_settled(status, expected) || status.is_hibernated);
             if shards.len() != SHARDS || unstable.is_some() {
                 return Err(format!("{} shards at {number}: {unstable:?}", shards.len()));
             }
@@ -122,8 +122,8 @@ async fn replace_disk(leads_directory: bool) -> ReplacedDisk {
     assert_eq!((gone.state, come.state), (NodeState::Removed, NodeState::Active));
     assert_eq!((&gone.name, gone.store_id.to_string()), (&come.name, old.1.clone()));
     assert_eq!(come.store_id.to_string(), new.1);
-    let answer = pinned.verified_get(vaults[0], &key, FRESH).await.unwrap();
-    assert_eq!(answer.into_single_value().as_deref(), Some(&b"after"[..]));
+    let reply = pinned.verified_get(vaults[0], &key, FRESH).await.unwrap();
+    assert_eq!(reply.into_single_value().as_deref(), Some(&b"after"[..]));
     assert_verified(&tool.json(&get), "after");
     ReplacedDisk { cluster, vaults, victim, old_disk }
 }
@@ -143,8 +143,8 @@ async fn assert_new_node_votes(replaced: &mut ReplacedDisk) {
     let pinned = Client::connect(verifying(cluster.addresses(), TrustSource::Pinned, &state_dir))
         .await
         .unwrap();
-    let answer = pinned.verified_get(vaults[0], &key, FRESH).await.unwrap();
-    assert_eq!(answer.into_single_value().as_deref(), Some(&b"1"[..]));
+    let reply = pinned.verified_get(vaults[0], &key, FRESH).await.unwrap();
+    assert_eq!(reply.into_single_value().as_deref(), Some(&b"1"[..]));
     cluster.resume(other).await;
     assert_alike(cluster, vaults).await;
 }
@@ -162,9 +162,9 @@ async fn replaced_disk_of_follower_is_refilled_and_old_disk_rejected() {
     spec.environment.clone_from(&cluster.servers[victim].spec().environment);
     for attempt in 0..2 {
         let mut old = Server::start(spec.clone()).unwrap();
-        let said = rejection_of(&mut old).await;
-        assert!(said.contains("this node was removed from the cluster"), "{attempt}: {said}");
-        assert!(!said.contains("node is serving"), "the old disk served before it exited: {said}");
+        let output = rejection_of(&mut old).await;
+        assert!(output.contains("this node was removed from the cluster"), "{attempt}: {output}");
+        assert!(!output.contains("node is serving"), "the old disk served before it exited: {output}");
     }
     cluster.assert_ready().await;
     cluster.node(victim).put_with_retry(vaults[0], "still", b"1").await;
@@ -214,12 +214,12 @@ async fn copied_disk_is_rejected_during_and_after_its_original() {
     beside.data_dir.clone_from(&copies[0]);
 
     let mut copy = Server::start(beside).unwrap();
-    let said = rejection_of(&mut copy).await;
-    assert!(said.contains(COPY), "{said}");
+    let output = rejection_of(&mut copy).await;
+    assert!(output.contains(COPY), "{output}");
     // The rejection is permanent: the copy stays out however often it is restarted.
     copy.resume().unwrap();
-    let said = rejection_of(&mut copy).await;
-    assert!(said.contains(COPY), "{said}");
+    let output = rejection_of(&mut copy).await;
+    assert!(output.contains(COPY), "{output}");
     cluster.assert_ready().await;
     let through = Node::at(&cluster.servers[original].address());
     through.put_with_retry(vault, "k", b"3").await;
@@ -231,8 +231,8 @@ async fn copied_disk_is_rejected_during_and_after_its_original() {
     tokio::time::sleep(SILENCE + Duration::from_secs(1)).await;
     cluster.servers[original].spec_mut().data_dir.clone_from(&copies[1]);
     cluster.servers[original].resume().unwrap();
-    let said = rejection_of(&mut cluster.servers[original]).await;
-    assert!(said.contains(COPY), "{said}");
+    let output = rejection_of(&mut cluster.servers[original]).await;
+    assert!(output.contains(COPY), "{output}");
 
     // The original may come back, and has all data.
     cluster.servers[original].spec_mut().data_dir = data_dir;

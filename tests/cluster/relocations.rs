@@ -35,7 +35,7 @@ async fn route(client: &Client, vault: VaultRef) -> [ShardId; 3] {
 }
 
 /// Requests a move, retrying until the nodes have sent their first reports.
-async fn ask(client: &Client, vault: VaultRef, target: ShardId, dry_run: bool) -> VaultMove {
+async fn query(client: &Client, vault: VaultRef, target: ShardId, dry_run: bool) -> VaultMove {
     let request = async || client.move_vaults(&[vault], target, dry_run, Some(PAUSE_MAX_MS)).await;
     eventually("the move request succeeds", request).await
 }
@@ -45,7 +45,7 @@ async fn arrive(client: &Client, vault: VaultRef, target: ShardId) {
     placed("the vault arrives", || async {
         let moved = client.move_vaults(&[vault], target, false, Some(PAUSE_MAX_MS)).await;
         let moved = moved.map_err(|error| error.to_string())?;
-        let is_there = moved.steps.is_empty() && moved.obstacle.is_none();
+        let is_there = moved.steps.is_empty() && moved.blocker.is_none();
         if is_there && moved.shard == target { Ok(()) } else { Err(format!("{moved:?}")) }
     })
     .await;
@@ -62,19 +62,19 @@ async fn relocation_survives_loss_of_system_leader() {
 
     let tool = Tool::of(&cluster);
     let line = format!("vault move {vault} --shard {target} --pause-max {PAUSE_MAX_MS}");
-    let planned = ask(&client, vault, target, true).await;
+    let planned = query(&client, vault, target, true).await;
     assert_eq!((planned.shard, planned.steps.len()), (source, 4), "{planned:?}");
-    let said = tool.says(&format!("{line} --dry-run"));
-    assert!(said.contains(&planned.steps[0]) && said.contains(&planned.steps[3]), "{said}");
+    let output = tool.reports(&format!("{line} --dry-run"));
+    assert!(output.contains(&planned.steps[0]) && output.contains(&planned.steps[3]), "{output}");
     let moved = tool.json(&format!("{line} --wait"));
     assert_eq!((&moved["shard"], &moved["steps"]), (&json!(target.0), &json!([])));
     load.wait_more(5).await;
 
     // Move it back, and kill the leader of `_system` once the vault has left its shard.
-    let begun = ask(&client, vault, source, false).await;
+    let begun = query(&client, vault, source, false).await;
     assert!(!begun.steps.is_empty(), "{begun:?}");
-    let refused = ask(&client, vault, third, false).await.obstacle.expect("a move is in progress");
-    assert!(refused.contains("is moving to another shard"), "{refused}");
+    let rejected = query(&client, vault, third, false).await.blocker.expect("a move is in progress");
+    assert!(rejected.contains("is moving to another shard"), "{rejected}");
     let listed = shards(&client).await.unwrap();
     assert!(listed.iter().any(|shard| shard.brings_vaults_to == source.0), "{listed:?}");
     placed("the vault leaves its shard", || async {
@@ -114,7 +114,7 @@ async fn relocation_can_be_cancelled_and_needs_all_target_nodes() {
     let vault = cluster.vaults("near", 1).await[0];
     let client = cluster.client().await;
     let [source, target, _] = route(&client, vault).await;
-    let begun = ask(&client, vault, target, false).await;
+    let begun = query(&client, vault, target, false).await;
     assert_eq!(begun.steps.len(), 4, "{begun:?}");
     // It may have left its shard by now.
     let stays = placed("the move is stopped", || async {
@@ -122,7 +122,7 @@ async fn relocation_can_be_cancelled_and_needs_all_target_nodes() {
         let shard = shard.map_err(|error| error.to_string())?.shard;
         let stopped = client.move_vaults(&[vault], shard, false, Some(PAUSE_MAX_MS)).await;
         let stopped = stopped.map_err(|error| error.to_string())?;
-        if stopped.obstacle.is_none() { Ok(shard) } else { Err(format!("{stopped:?}")) }
+        if stopped.blocker.is_none() { Ok(shard) } else { Err(format!("{stopped:?}")) }
     })
     .await;
     assert!(client.shard_vaults(stays).await.unwrap().contains(&vault));

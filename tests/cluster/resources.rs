@@ -25,14 +25,14 @@ async fn pages(nodes: &[Node], vault: VaultRef, first: usize) -> (Vec<String>, u
             ..list(vault, "doc")
         };
         let node = &nodes[(first + page) % nodes.len()];
-        let answer = node.reads().list_resources(request).await.unwrap().into_inner();
-        assert!(answer.resources.len() <= PAGE_ITEMS as usize);
-        found.extend(answer.resources);
-        heights.push(answer.block_height);
-        if answer.next_page_token.is_empty() {
+        let reply = node.reads().list_resources(request).await.unwrap().into_inner();
+        assert!(reply.resources.len() <= PAGE_ITEMS as usize);
+        found.extend(reply.resources);
+        heights.push(reply.block_height);
+        if reply.next_page_token.is_empty() {
             break;
         }
-        page_token = answer.next_page_token;
+        page_token = reply.next_page_token;
         let late = format!("doc:zz/{first}/{page}");
         node.write(vault, vec![grant(&late, "viewer", "user:late")]).await;
     }
@@ -42,15 +42,15 @@ async fn pages(nodes: &[Node], vault: VaultRef, first: usize) -> (Vec<String>, u
 
 async fn invalid_type_or_token_is_rejected(node: &Node, vault: VaultRef) {
     for text in ["", "doc:", "d\0c"] {
-        let refused = node.reads().list_resources(list(vault, text)).await;
-        assert_rejected(refused, Code::InvalidArgument, "INVALID_ARGUMENT");
+        let rejected = node.reads().list_resources(list(vault, text)).await;
+        assert_rejected(rejected, Code::InvalidArgument, "INVALID_ARGUMENT");
     }
     let request = v1::ListResourcesRequest { limit: 1, ..list(vault, "doc") };
     let page_token = node.reads().list_resources(request).await.unwrap().into_inner();
     let page_token = page_token.next_page_token;
     let request = v1::ListResourcesRequest { page_token, ..list(vault, "folder") };
-    let refused = node.reads().list_resources(request).await;
-    assert_rejected(refused, Code::InvalidArgument, "INVALID_PAGE_TOKEN");
+    let rejected = node.reads().list_resources(request).await;
+    assert_rejected(rejected, Code::InvalidArgument, "INVALID_PAGE_TOKEN");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -77,13 +77,13 @@ async fn resource_list_has_no_duplicates_and_one_height() {
     }
     cluster.level(&[vault]).await;
     for node in &nodes {
-        let answer = node.reads().list_resources(list(vault, "doc")).await.unwrap().into_inner();
-        assert_eq!((answer.resources, answer.next_page_token), (names.clone(), String::new()));
+        let reply = node.reads().list_resources(list(vault, "doc")).await.unwrap().into_inner();
+        assert_eq!((reply.resources, reply.next_page_token), (names.clone(), String::new()));
         for (listed, height) in &begun {
             let at_height = Some(*height);
             let request = v1::ListResourcesRequest { at_height, ..list(vault, "doc") };
-            let answer = node.reads().list_resources(request).await.unwrap().into_inner();
-            assert_eq!((&answer.resources, answer.block_height), (listed, *height));
+            let reply = node.reads().list_resources(request).await.unwrap().into_inner();
+            assert_eq!((&reply.resources, reply.block_height), (listed, *height));
         }
         invalid_type_or_token_is_rejected(node, vault).await;
     }

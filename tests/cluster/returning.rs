@@ -53,7 +53,7 @@ async fn propose(cluster: &Cluster, command: &SystemCommand) -> Result<ProposeOu
     if leader.is_empty() {
         return Err("`_system` has no leader".to_owned());
     }
-    let store_id = probe(&leader).await.founder.unwrap().store_id;
+    let store_id = probe(&leader).await.initial_member.unwrap().store_id;
     Ok(propose_as(cluster, store_id, &leader, command).await)
 }
 

@@ -33,17 +33,17 @@ async fn both_health_services_report(node: &Node, vault: VaultRef) {
     let mut standard = HealthClient::new(node.channel.clone());
     for service in ["", "liveness", "ledger.v1.Ledger"] {
         let request = HealthCheckRequest { service: service.to_owned() };
-        let answer = standard.check(request).await.unwrap().into_inner();
-        assert_eq!(answer.status(), ServingStatus::Serving, "{service:?}");
+        let reply = standard.check(request).await.unwrap().into_inner();
+        assert_eq!(reply.status(), ServingStatus::Serving, "{service:?}");
     }
     let unknown = HealthCheckRequest { service: "ledger.v1.Nothing".to_owned() };
     assert_eq!(standard.check(unknown).await.unwrap_err().code(), Code::NotFound);
 
     let mut published = HealthServiceClient::new(node.channel.clone());
-    let answer = published.check(v1::HealthCheckRequest::default()).await.unwrap().into_inner();
-    assert_eq!(answer.status(), v1::HealthStatus::Healthy, "{answer:?}");
-    let answer = published.check(naming(vault)).await.unwrap().into_inner();
-    assert_eq!(answer.status(), v1::HealthStatus::Healthy, "{answer:?}");
+    let reply = published.check(v1::HealthCheckRequest::default()).await.unwrap().into_inner();
+    assert_eq!(reply.status(), v1::HealthStatus::Healthy, "{reply:?}");
+    let reply = published.check(naming(vault)).await.unwrap().into_inner();
+    assert_eq!(reply.status(), v1::HealthStatus::Healthy, "{reply:?}");
     let unknown = v1::HealthCheckRequest {
         namespace_id: Some(v1::NamespaceId { id: 4_711 }),
         vault_id: Some(v1::VaultId { id: 1 }),
@@ -58,11 +58,11 @@ async fn reflected(line: &Line, version: &str) -> BTreeSet<String> {
     let message_request = Some(MessageRequest::ListServices(String::new()));
     let request = reflection::ServerReflectionRequest { host: String::new(), message_request };
     let path = format!("/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo");
-    let answer = line.converse(&path, frame(&request.encode_to_vec())).await.unwrap().unwrap();
-    let answer = answer.messages[0].clone();
-    let answer = reflection::ServerReflectionResponse::decode(answer).unwrap();
-    let Some(MessageResponse::ListServicesResponse(list)) = answer.message_response else {
-        panic!("{answer:?}")
+    let reply = line.converse(&path, frame(&request.encode_to_vec())).await.unwrap().unwrap();
+    let reply = reply.messages[0].clone();
+    let reply = reflection::ServerReflectionResponse::decode(reply).unwrap();
+    let Some(MessageResponse::ListServicesResponse(list)) = reply.message_response else {
+        panic!("{reply:?}")
     };
     list.service.into_iter().map(|service| service.name).collect()
 }
@@ -121,10 +121,10 @@ async fn health_reflection_limits_and_status_are_served() {
         let line = Line::open(&address).await;
         eventually("every shard has a leader", async || {
             let mut client = HealthServiceClient::new(node.channel.clone());
-            let answer = client.check(v1::HealthCheckRequest::default()).await;
-            let answer = answer.map_err(|status| status.to_string())?.into_inner();
-            let is_healthy = answer.status() == v1::HealthStatus::Healthy;
-            if is_healthy { Ok(()) } else { Err(format!("{answer:?}")) }
+            let reply = client.check(v1::HealthCheckRequest::default()).await;
+            let reply = reply.map_err(|status| status.to_string())?.into_inner();
+            let is_healthy = reply.status() == v1::HealthStatus::Healthy;
+            if is_healthy { Ok(()) } else { Err(format!("{reply:?}")) }
         })
         .await;
         both_health_services_report(&node, vault).await;

@@ -12,8 +12,8 @@ const RESPONSE_MAX: Duration = Duration::from_millis(1_500);
 
 async fn fresh_note(node: &Node, vault: VaultRef) -> Result<Checkpoint, Status> {
     let request = v1::GetCheckpointRequest { fresh: true, ..about(vault) };
-    let answer = node.ledger().get_checkpoint(request).await?.into_inner();
-    let note = SignedNote::parse(&answer.note).expect("a note");
+    let reply = node.ledger().get_checkpoint(request).await?.into_inner();
+    let note = SignedNote::parse(&reply.note).expect("a note");
     Ok(Checkpoint::parse(&note.text).expect("a checkpoint"))
 }
 
@@ -32,8 +32,8 @@ async fn killed_at(cluster: &mut Cluster, vault: VaultRef, points: &Points, poin
     points.set(&format!("{point}=pause\n")).await;
     let node = cluster.node(0);
     let height = node.put_with_retry(vault, point, b"value").await;
-    let answer = tokio::time::timeout(RESPONSE_MAX, fresh_note(&node, vault)).await;
-    if let Ok(Ok(note)) = answer {
+    let reply = tokio::time::timeout(RESPONSE_MAX, fresh_note(&node, vault)).await;
+    if let Ok(Ok(note)) = reply {
         panic!("a checkpoint of {} blocks was sent at {point}", note.size);
     }
     cluster.servers[0].kill();
@@ -97,7 +97,7 @@ async fn concurrent_checkpoints_never_regress_while_log_grows() {
             }
         }
     });
-    let asking: Vec<_> = (0..4)
+    let requesting: Vec<_> = (0..4)
         .map(|_| {
             let node = node.clone();
             tokio::spawn(async move {
@@ -110,7 +110,7 @@ async fn concurrent_checkpoints_never_regress_while_log_grows() {
         })
         .collect();
     let mut roots = std::collections::BTreeMap::new();
-    for one in asking {
+    for one in requesting {
         let notes = one.await.unwrap();
         assert!(notes.is_sorted_by_key(|note| note.size), "each caller's checkpoints grow");
         for note in notes {

@@ -110,10 +110,10 @@ async fn cli_output_escapes_hostile_names_in_every_command() {
     ];
     for (line, rest) in commands {
         let line = line.replace("{place}", &place);
-        let (code, answer, complaint) = run(&tool, &line, rest);
+        let (code, reply, complaint) = run(&tool, &line, rest);
         assert_eq!(code, Some(0), "{line}: {complaint}");
-        assert!(!answer.is_empty(), "{line}");
-        assert_escaped(&line, &answer);
+        assert!(!reply.is_empty(), "{line}");
+        assert_escaped(&line, &reply);
         assert_escaped(&line, &complaint);
         // Saved proofs are never replaced.
         let line = line.replace("--save-proof ", "--save-proof second-");
@@ -134,7 +134,7 @@ async fn cli_output_escapes_hostile_names_in_every_command() {
 }
 
 fn assert_errors_are_escaped(tool: &Tool, place: &str, gone: &str) {
-    let refused: &[(&str, &[&str])] = &[
+    let rejected: &[(&str, &[&str])] = &[
         ("put {place} --value v --if-absent --key", &[HOSTILE]),
         ("namespace get", &[gone]),
         ("namespace create", &[HOSTILE]),
@@ -145,10 +145,10 @@ fn assert_errors_are_escaped(tool: &Tool, place: &str, gone: &str) {
         ("status", &[&format!("--{HOSTILE}")]),
         ("", &[HOSTILE]),
     ];
-    for (line, rest) in refused {
+    for (line, rest) in rejected {
         let line = line.replace("{place}", place);
-        let (code, answer, complaint) = run(tool, &line, rest);
-        assert!(code != Some(0) && !complaint.is_empty(), "{line}: {answer}");
+        let (code, reply, complaint) = run(tool, &line, rest);
+        assert!(code != Some(0) && !complaint.is_empty(), "{line}: {reply}");
         assert_escaped(&line, &complaint);
     }
 }
@@ -198,8 +198,8 @@ async fn binaries_exit_quietly_on_closed_pipe() {
     let mut command = tool.command("vault list");
     let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
     let output = command.stdout(full).output().unwrap();
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.code() == Some(1) && said.contains("standard output"), "{said}");
+    let printed = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.code() == Some(1) && printed.contains("standard output"), "{printed}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -209,7 +209,7 @@ async fn cli_rejects_ambiguous_numeric_namespace_name() {
     let tool = Tool::of(&cluster);
     let victim = client.create_namespace("production").await.unwrap();
     let vault = client.create_vault(victim).await.unwrap().0.vault;
-    tool.refuses(&format!("namespace create {victim}"), 64, &["must not be a number"]);
+    tool.rejects(&format!("namespace create {victim}"), 64, &["must not be a number"]);
     let named = client.create_namespace(&victim.to_string()).await.unwrap();
     for line in [
         format!("namespace delete {victim} --yes"),
@@ -224,16 +224,16 @@ async fn cli_rejects_ambiguous_numeric_namespace_name() {
         format!("workload run --vaults {victim}/{vault} --duration 1ms"),
         format!("workload run -n {victim} --duration 1ms"),
     ] {
-        let said = tool.fails(&line, 64);
-        assert!(said.contains(&format!("specify id:{victim} or name:{victim}")), "{line}: {said}");
+        let output = tool.fails(&line, 64);
+        assert!(output.contains(&format!("specify id:{victim} or name:{victim}")), "{line}: {output}");
     }
     // Commands that delete permanently require `--yes`.
     for line in [
         format!("namespace delete name:{victim}"),
         format!("vault delete -n id:{victim} -v {vault}"),
     ] {
-        let said = tool.fails(&line, 64);
-        assert!(said.contains(": confirm with --yes"), "{line}: {said}");
+        let output = tool.fails(&line, 64);
+        assert!(output.contains(": confirm with --yes"), "{line}: {output}");
     }
     let deleted = tool.json(&format!("namespace delete name:{victim} --yes"));
     assert_eq!(deleted["namespace"], named.to_string());
@@ -275,13 +275,13 @@ fn binaries_handle_non_utf8_environment_and_arguments() {
     }
     for name in ["ledger-cli", "ledger-admin", "grpcurl"] {
         let output = Command::new(tool).arg0(name).arg(&latin).output().unwrap();
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert!(matches!(output.status.code(), Some(1 | 64)), "{name}: {said}");
-        assert!(!said.contains("panicked"), "{name}: {said}");
+        let printed = String::from_utf8(output.stderr).unwrap();
+        assert!(matches!(output.status.code(), Some(1 | 64)), "{name}: {printed}");
+        assert!(!printed.contains("panicked"), "{name}: {printed}");
     }
     let output = run(server_program(), &["config", "print"], OsStr::new("LEDGER_DATA_DIR"));
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.code() == Some(1) && said.contains("data-dir"), "{said}");
+    let printed = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.code() == Some(1) && printed.contains("data-dir"), "{printed}");
 }
 
 /// A CSV header is never imported as a grant, even with a byte order mark or capitals. Unknown headers are rejected.
@@ -301,6 +301,6 @@ fn csv_header_is_not_imported_as_grant() {
         assert_eq!((&found["relationships"], &found["bad_lines"]), (&1.into(), &0.into()));
     }
     std::fs::write(folder.path().join("a.csv"), format!("Objekt,Recht,Person\r\n{row}")).unwrap();
-    let said = tool.fails("import -n 1 -v 1 --dry-run a.csv", 1);
-    assert!(said.contains("a.csv: line 1: ") && said.contains("nor a known header"), "{said}");
+    let output = tool.fails("import -n 1 -v 1 --dry-run a.csv", 1);
+    assert!(output.contains("a.csv: line 1: ") && output.contains("nor a known header"), "{output}");
 }

@@ -7,14 +7,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use ledger::membership::proof::{Credentials, Purpose, Statement, draw_challenge};
-use ledger::membership::{Founder, GenesisPromise, NodeIdentity};
+use ledger::membership::{InitialMember, GenesisPromise, NodeIdentity};
 use ledger::transport::forwarding_proof::{ForwardingProofs, MemberPass};
 use ledger_cli::process::{ServerSpec, plan, start_all};
 use ledger_proof::NodeKey;
 use ledger_proto::internal::peer_client::PeerClient;
 use ledger_proto::internal::{
     self, Frame, FrameReply, GroupMessage, HelloRequest, JoinRequest, PeerIdentity, ProbeRequest,
-    ProbeResponse, PromiseRequest, Refusal, RefusalReason, hello_response, join_response,
+    ProbeResponse, PromiseRequest, Rejection, RejectionReason, hello_response, join_response,
     promise_response,
 };
 use ledger_proto::method;
@@ -105,7 +105,7 @@ impl Attacker {
         identity: PeerIdentity,
     ) -> Result<PeerIdentity, Broken> {
         let probed = try_probe(to).await?;
-        let store = StoreId::from_slice(&probed.founder.unwrap().store_id).unwrap();
+        let store = StoreId::from_slice(&probed.initial_member.unwrap().store_id).unwrap();
         let statement = Statement::new(Purpose::Introduce, store, &probed.challenge);
         let statement = statement.with_identity(&identity, "");
         let proof = Some(self.credentials.prove(&statement, &probed.challenge));
@@ -130,9 +130,9 @@ impl Attacker {
     }
 
     /// Requests registration under this identity, signed with the unknown peer's own key.
-    async fn join(&self, to: &str, identity: PeerIdentity) -> Result<Result<u64, Refusal>, Broken> {
+    async fn join(&self, to: &str, identity: PeerIdentity) -> Result<Result<u64, Rejection>, Broken> {
         let probed = try_probe(to).await?;
-        let store = StoreId::from_slice(&probed.founder.unwrap().store_id).unwrap();
+        let store = StoreId::from_slice(&probed.initial_member.unwrap().store_id).unwrap();
         let statement = Statement::new(Purpose::Join, store, &probed.challenge);
         let statement = statement.with_identity(&identity, "");
         let request = JoinRequest {
@@ -148,10 +148,10 @@ impl Attacker {
             instance_id: identity.instance_id,
             proof: Some(self.credentials.prove(&statement, &probed.challenge)),
         };
-        let answer = try_client(to).await?.join(request).await?.into_inner().answer;
-        Ok(match answer.unwrap() {
-            join_response::Answer::Joined(joined) => Ok(joined.node_id),
-            join_response::Answer::Refusal(refusal) => Err(refusal),
+        let reply = try_client(to).await?.join(request).await?.into_inner().reply;
+        Ok(match reply.unwrap() {
+            join_response::Reply::Joined(joined) => Ok(joined.node_id),
+            join_response::Reply::Rejection(rejection) => Err(rejection),
         })
     }
 
@@ -174,19 +174,19 @@ impl Attacker {
 }
 
 /// Requests registration as a new unknown peer with a random name.
-pub(super) async fn join_with_random_name(to: &str) -> Result<Result<u64, Refusal>, Broken> {
+pub(super) async fn join_with_random_name(to: &str) -> Result<Result<u64, Rejection>, Broken> {
     let one_more = Attacker::of(&try_probe(to).await?, "127.0.0.1:1");
     let name = format!("flood-{:x}", rand::random::<u64>());
     let identity = PeerIdentity { name, node_id: 0, ..one_more.identity.clone() };
     one_more.join(to, identity).await
 }
 
-pub(super) async fn hello(address: &str, identity: PeerIdentity) -> Result<PeerIdentity, Refusal> {
+pub(super) async fn hello(address: &str, identity: PeerIdentity) -> Result<PeerIdentity, Rejection> {
     let lane = internal::Lane::Control.into();
     let request = HelloRequest { identity: Some(identity), lane, challenge: draw_challenge() };
-    match client(address).await.hello(request).await.unwrap().into_inner().answer.unwrap() {
-        hello_response::Answer::Identity(identity) => Ok(identity),
-        hello_response::Answer::Refusal(refusal) => Err(refusal),
+    match client(address).await.hello(request).await.unwrap().into_inner().reply.unwrap() {
+        hello_response::Reply::Identity(identity) => Ok(identity),
+        hello_response::Reply::Rejection(rejection) => Err(rejection),
     }
 }
 
@@ -208,11 +208,11 @@ async fn impersonation_cannot_evict_healthy_node() {
         let mut stolen = hello(victim, own).await.unwrap();
         stolen.boot_counter = 1 << 40;
         identities.insert(number, stolen.clone());
-        let refusal = hello(witness, stolen.clone()).await.unwrap_err();
-        assert!(refusal.detail.contains("challenge is unknown"), "{refusal:?}");
+        let rejection = hello(witness, stolen.clone()).await.unwrap_err();
+        assert!(rejection.detail.contains("challenge is unknown"), "{rejection:?}");
         let forged = unknown_peer.prove(witness, stolen).await.unwrap();
-        let refusal = hello(witness, forged).await.unwrap_err();
-        assert_eq!(refusal.reason(), RefusalReason::Unproved, "{refusal:?}");
+        let rejection = hello(witness, forged).await.unwrap_err();
+        assert_eq!(rejection.reason(), RejectionReason::Unproved, "{rejection:?}");
     }
     for number in 0..3 {
         assert!(cluster.servers[number].stop().await.unwrap().success());
@@ -220,8 +220,8 @@ async fn impersonation_cannot_evict_healthy_node() {
         let public_key = unknown_peer.identity.public_key.clone();
         let posing = PeerIdentity { public_key, ..identities[&number].clone() };
         for witness in addresses.iter().filter(|address| **address != addresses[number]) {
-            let refusal = unknown_peer.join(witness, posing.clone()).await.unwrap().unwrap_err();
-            assert_eq!(refusal.reason(), RefusalReason::Unproved, "{refusal:?}");
+            let rejection = unknown_peer.join(witness, posing.clone()).await.unwrap().unwrap_err();
+            assert_eq!(rejection.reason(), RejectionReason::Unproved, "{rejection:?}");
         }
         cluster.resume(number).await;
         cluster.node(number).put_with_retry(vault, "still", b"here").await;
@@ -240,7 +240,7 @@ async fn assert_methods_require_member_pass(address: &str) {
     let methods: Vec<_> = method::ALL.iter().filter(is_members_only).collect();
     assert!(methods.len() >= 8, "{}", methods.len());
     for rpc in methods {
-        let status = super::access::refusal(&line, rpc, Vec::new()).await;
+        let status = super::access::rejection(&line, rpc, Vec::new()).await;
         assert_eq!(status.code(), Code::PermissionDenied, "{}: {status:?}", rpc.path);
     }
 }
@@ -261,30 +261,30 @@ async fn join_rejects_stolen_identity_and_is_rate_limited() {
     assert_methods_require_member_pass(&leader).await;
     for victim in cluster.addresses() {
         let probed = probe(&victim).await;
-        let founder = probed.founder.clone().unwrap();
+        let initial_member = probed.initial_member.clone().unwrap();
         let unknown_peer = Attacker::of(&probed, "127.0.0.1:1");
         let stolen = PeerIdentity {
-            name: founder.name,
-            store_id: founder.store_id,
-            public_key: founder.public_key,
+            name: initial_member.name,
+            store_id: initial_member.store_id,
+            public_key: initial_member.public_key,
             node_id: 0,
             boot_counter: 1 << 30,
             ..unknown_peer.identity.clone()
         };
-        let refusal = unknown_peer.join(&leader, stolen.clone()).await.unwrap().unwrap_err();
-        assert_eq!(refusal.reason(), RefusalReason::Unproved, "{refusal:?}");
+        let rejection = unknown_peer.join(&leader, stolen.clone()).await.unwrap().unwrap_err();
+        assert_eq!(rejection.reason(), RejectionReason::Unproved, "{rejection:?}");
         // The unknown peer has this key, but `_system` has another one for the node.
         let public_key = unknown_peer.identity.public_key.clone();
         let posing = PeerIdentity { public_key, ..stolen };
-        let refusal = unknown_peer.join(&leader, posing).await.unwrap().unwrap_err();
-        assert!(refusal.detail.contains("different public key"), "{refusal:?}");
+        let rejection = unknown_peer.join(&leader, posing).await.unwrap().unwrap_err();
+        assert!(rejection.detail.contains("different public key"), "{rejection:?}");
     }
 
     let (begun, mut joined) = (Instant::now(), 0_u32);
     for _ in 0..30 {
         match join_with_random_name(&leader).await.unwrap() {
             Ok(_) => joined += 1,
-            Err(refusal) => assert!(refusal.detail.contains("join rate limit"), "{refusal:?}"),
+            Err(rejection) => assert!(rejection.detail.contains("join rate limit"), "{rejection:?}"),
         }
     }
     let seconds = u32::try_from(begun.elapsed().as_secs()).unwrap();
@@ -317,12 +317,12 @@ async fn join_secret_is_required_to_replace_lost_node() {
     let mut rogue = cluster.spare("rogue");
     rogue.name.clone_from(&cluster.servers[2].spec().name);
 
-    let said = rejection_of(&mut Server::start(rogue.clone()).unwrap()).await;
-    assert!(said.contains("UNPROVED") && said.contains("LEDGER_JOIN_SECRET_FILE"), "{said}");
+    let output = rejection_of(&mut Server::start(rogue.clone()).unwrap()).await;
+    assert!(output.contains("UNPROVED") && output.contains("LEDGER_JOIN_SECRET_FILE"), "{output}");
     // With a different secret, it treats our nodes as unknown peers too.
     let wrong = ("LEDGER_JOIN_SECRET_FILE".to_owned(), file("wrong", "a guess at the secret"));
     let guessing = Server::start(ServerSpec { environment: vec![wrong], ..rogue }).unwrap();
-    let is_wary = |said: &String| said.contains("failed join secret authentication");
+    let is_wary = |output: &String| output.contains("failed join secret authentication");
     until("the rogue node ignores our nodes", async || guessing.log_tail(), is_wary).await;
     drop(guessing);
     let nodes = cluster.node(0).status().await.unwrap().nodes;
@@ -349,26 +349,26 @@ async fn bootstrap_continues_after_promise_to_vanished_peer() {
     })
     .await
     .into_inner();
-    let own = probed.founder.unwrap();
-    let unknown_peer = |name: &str| Founder {
+    let own = probed.initial_member.unwrap();
+    let unknown_peer = |name: &str| InitialMember {
         name: name.to_owned(),
         store: StoreId(rand::random()),
         public_key: rand::random(),
         address: "127.0.0.1:1".to_owned(),
         zone: String::new(),
     };
-    let victim = Founder {
+    let victim = InitialMember {
         name: own.name,
         store: StoreId::from_slice(&own.store_id).unwrap(),
         public_key: own.public_key.try_into().unwrap(),
         address: own.address,
         zone: String::new(),
     };
-    let founders = vec![unknown_peer("-a"), unknown_peer("-b"), victim];
-    let genesis = GenesisPromise::new(ClusterId([7; 16]), "gone".to_owned(), 1, founders).unwrap();
+    let initial_members = vec![unknown_peer("-a"), unknown_peer("-b"), victim];
+    let genesis = GenesisPromise::new(ClusterId([7; 16]), "gone".to_owned(), 1, initial_members).unwrap();
     let request = PromiseRequest { promise: genesis.encode(), proof: None };
-    let answer = client(&address).await.promise(request).await.unwrap().into_inner().answer;
-    assert!(matches!(answer, Some(promise_response::Answer::Promised(_))), "{answer:?}");
+    let reply = client(&address).await.promise(request).await.unwrap().into_inner().reply;
+    assert!(matches!(reply, Some(promise_response::Reply::Promised(_))), "{reply:?}");
     assert_eq!(probe(&address).await.promise, genesis.encode(), "the node keeps its promise");
     let _others = start_all(others).await.unwrap();
     first.wait_ready(READY_TIMEOUT).await.unwrap();

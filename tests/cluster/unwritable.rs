@@ -17,24 +17,24 @@ pub(super) fn output_errors_are_reported(tool: &Tool) {
     for (line, file) in WRITERS {
         // Not even root can create a file in the first, and the second is not a directory.
         for directory in ["/sys", "plain"] {
-            let said = tool.fails(&format!("{line} {directory}/{file}"), 1);
-            assert!(said.contains(directory) && !said.contains("--state-dir"), "{line}: {said}");
+            let printed = tool.fails(&format!("{line} {directory}/{file}"), 1);
+            assert!(printed.contains(directory) && !printed.contains("--state-dir"), "{line}: {printed}");
         }
     }
     for number in 0..3 {
         // Random, so that it does not compress.
         let bytes = std::iter::repeat_with(rand::random::<u8>).take(60_000);
         let value: String = bytes.map(|byte| format!("{byte:02x}")).collect();
-        tool.says(&format!("put -n acme -v 1 --key large-{number} --value {value}"));
+        tool.reports(&format!("put -n acme -v 1 --key large-{number} --value {value}"));
     }
     for (line, file) in &WRITERS[..2] {
         let line = format!("{line} {file}");
         let output = with_small_files(&tool.command(&line)).output().unwrap();
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(1), "{line}: {said}");
-        assert!(said.contains(file), "{line}: {said}");
+        let printed = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(1), "{line}: {printed}");
+        assert!(printed.contains(file), "{line}: {printed}");
         assert!(!tool.folder.join(file).exists(), "{line} left a partial file");
-        tool.says(&line);
+        tool.reports(&line);
     }
 }
 

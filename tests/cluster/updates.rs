@@ -46,8 +46,8 @@ async fn upgrade_can_be_rolled_back_until_feature_level_is_raised() {
     let client = cluster.client().await;
     let tool = Tool::of(&cluster);
     let raise = "cluster raise-feature-level --yes";
-    let said = tool.json(raise);
-    assert_eq!(said["feature_level"], THIS_RELEASE, "no node supports a higher level");
+    let output = tool.json(raise);
+    assert_eq!(output["feature_level"], THIS_RELEASE, "no node supports a higher level");
     // A write that fails permanently fails the test.
     let mut load = Load::start(&client, &vaults, 2);
     for release in [NEXT_RELEASE, THIS_RELEASE, NEXT_RELEASE] {
@@ -59,13 +59,13 @@ async fn upgrade_can_be_rolled_back_until_feature_level_is_raised() {
                 // Not all nodes run the same release.
                 let behind = if release == NEXT_RELEASE { 2 } else { 0 };
                 let name = &cluster.servers[behind].spec().name;
-                tool.refuses(raise, 1, &["FEATURE_LEVEL_UNKNOWN", name]);
+                tool.rejects(raise, 1, &["FEATURE_LEVEL_UNKNOWN", name]);
             }
         }
     }
     // A node that is down could start again with any release.
     cluster.servers[1].stop().await.unwrap();
-    tool.refuses(raise, 1, &[&cluster.servers[1].spec().name]);
+    tool.rejects(raise, 1, &[&cluster.servers[1].spec().name]);
     cluster.resume(1).await;
 
     // The other nodes may not accept the new process at once.
@@ -74,13 +74,13 @@ async fn upgrade_can_be_rolled_back_until_feature_level_is_raised() {
     assert_eq!(tool.json(raise)["feature_level"], NEXT_RELEASE, "a repeated call changes nothing");
     assert_level(&cluster, NEXT_RELEASE).await;
     load.wait_more(20).await;
-    let refusal =
+    let rejection =
         format!("the cluster has feature level {NEXT_RELEASE}, but this build supports at most");
     cluster.servers[1].stop().await.unwrap();
     install(cluster.servers[1].spec_mut(), THIS_RELEASE);
     cluster.servers[1].resume().unwrap();
-    let said = rejection_of(&mut cluster.servers[1]).await;
-    assert!(said.contains(&refusal), "{said}");
+    let output = rejection_of(&mut cluster.servers[1]).await;
+    assert!(output.contains(&rejection), "{output}");
     install(cluster.servers[1].spec_mut(), NEXT_RELEASE);
     cluster.resume(1).await;
     load.wait_more(20).await;
@@ -98,8 +98,8 @@ async fn new_cluster_uses_latest_feature_level_and_rejects_older_release() {
 
     install(&mut spec, THIS_RELEASE);
     let mut older = Server::start(spec).unwrap();
-    let said = rejection_of(&mut older).await;
-    assert!(said.contains(&format!("the cluster has feature level {NEXT_RELEASE}")), "{said}");
+    let output = rejection_of(&mut older).await;
+    assert!(output.contains(&format!("the cluster has feature level {NEXT_RELEASE}")), "{output}");
     install(older.spec_mut(), NEXT_RELEASE);
     older.resume().unwrap();
     older.wait_ready(READY_TIMEOUT).await.unwrap();
@@ -120,18 +120,18 @@ async fn new_commands_are_rejected_until_feature_level_is_raised() {
     }
     let tool = Tool::of(&cluster);
     let command = "cluster set replication-factor 1";
-    tool.refuses(command, 1, &["FEATURE_LEVEL_TOO_LOW"]);
+    tool.rejects(command, 1, &["FEATURE_LEVEL_TOO_LOW"]);
     // Renaming the copy is the last step of a restore, but the feature level is checked before any vault is copied.
     cluster.vaults("acme", 1).await;
     tool.json("snapshot create acme.tar.gz");
     let restore = "snapshot restore acme.tar.gz -n acme --as copy";
-    tool.refuses(restore, 1, &["FEATURE_LEVEL_TOO_LOW"]);
+    tool.rejects(restore, 1, &["FEATURE_LEVEL_TOO_LOW"]);
     let client = cluster.client().await;
     let part = client.namespace_by_name("copy.part").await.unwrap().id;
     let copied = client.vaults(Some(part)).await.unwrap();
     assert!(copied.iter().all(|one| one.vault.vault.0 == 0), "{copied:?}");
     let raise = "cluster raise-feature-level";
-    tool.refuses(raise, 64, &["previous release impossible: confirm with --yes"]);
+    tool.rejects(raise, 64, &["previous release impossible: confirm with --yes"]);
     assert_eq!(tool.json(&format!("{raise} --yes"))["feature_level"], THIS_RELEASE);
     assert_level(&cluster, THIS_RELEASE).await;
     tool.json(restore);

@@ -133,7 +133,7 @@ async fn snapshot_through_cli(cluster: &Cluster, tool: &Tool, vault: VaultRef) {
     let bytes = std::fs::read(path).unwrap();
     std::fs::write(&taken, &bytes[..bytes.len() - 40]).unwrap();
     std::fs::copy(VaultSnapshotManifest::path(path), VaultSnapshotManifest::path(&taken)).unwrap();
-    tool.refuses("import -n 1 -v 2 taken.jsonl", 2, &["its manifest"]);
+    tool.rejects("import -n 1 -v 2 taken.jsonl", 2, &["its manifest"]);
 }
 
 async fn are_rejected(cluster: &Cluster, vault: VaultRef) {
@@ -143,8 +143,8 @@ async fn are_rejected(cluster: &Cluster, vault: VaultRef) {
         let unknown = VaultRef { namespace: NamespaceId(4_711), vault: VaultId(0) };
         assert_rejected(snapshot(&node, unknown).await, Code::NotFound, "NAMESPACE_NOT_FOUND");
         let nothing = v1::CreateSnapshotRequest::default();
-        let refused = node.admin().create_snapshot(nothing).await;
-        assert_rejected(refused, Code::InvalidArgument, "INVALID_ARGUMENT");
+        let rejected = node.admin().create_snapshot(nothing).await;
+        assert_rejected(rejected, Code::InvalidArgument, "INVALID_ARGUMENT");
     }
 }
 
@@ -230,11 +230,11 @@ impl StoppedSnapshot {
     ) -> JoinHandle<Result<v1::CreateSnapshotResponse, Status>> {
         self.set(false).await;
         let node = self.cluster.node(0);
-        let asked = tokio::spawn(async move { in_turn(&node, vault, None).await });
+        let requested = tokio::spawn(async move { in_turn(&node, vault, None).await });
         let is_begun =
             |found: &BTreeSet<_>| found.iter().any(|name: &String| name.ends_with(".part"));
         until("the snapshot has started", async || names(self.server(), vault), is_begun).await;
-        asked
+        requested
     }
 
     /// Unblocks pages and waits until no files of a vault's snapshots are left.
@@ -251,25 +251,25 @@ async fn vault_snapshot_leaves_no_files_when_interrupted() {
     let [late, deleted, killed] = vaults[..] else { panic!("{vaults:?}") };
     let node = bench.cluster.node(0);
     // A client that disconnects. Until then, its request occupies the only slot.
-    let asked = bench.begin(late).await;
+    let requested = bench.begin(late).await;
     assert_rejected(snapshot(&node, killed).await, Code::ResourceExhausted, "OVERLOADED");
-    asked.abort();
+    requested.abort();
     bench.assert_left_nothing(late).await;
     // A deadline that expires meanwhile.
     bench.set(false).await;
-    let refused = in_turn(&node, late, Some(Duration::from_millis(500))).await.unwrap_err();
-    assert!(matches!(refused.code(), Code::DeadlineExceeded | Code::Cancelled), "{refused:?}");
+    let rejected = in_turn(&node, late, Some(Duration::from_millis(500))).await.unwrap_err();
+    assert!(matches!(rejected.code(), Code::DeadlineExceeded | Code::Cancelled), "{rejected:?}");
     bench.assert_left_nothing(late).await;
     // A vault that is deleted meanwhile.
-    let asked = bench.begin(deleted).await;
+    let requested = bench.begin(deleted).await;
     delete_vault(&node, deleted).await.unwrap();
     bench.set(true).await;
-    assert_rejected(asked.await.unwrap(), Code::NotFound, "VAULT_DELETED");
+    assert_rejected(requested.await.unwrap(), Code::NotFound, "VAULT_DELETED");
     bench.assert_left_nothing(deleted).await;
     // Kill the server while a snapshot is in progress.
-    let asked = bench.begin(killed).await;
+    let requested = bench.begin(killed).await;
     bench.cluster.servers[0].kill();
-    assert!(asked.await.unwrap().is_err());
+    assert!(requested.await.unwrap().is_err());
     assert_eq!(names(bench.server(), killed).len(), 1);
     bench.points.write("");
     bench.cluster.resume(0).await;

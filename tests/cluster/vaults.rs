@@ -28,35 +28,35 @@ async fn reads_as_empty(node: &Node, vault: VaultRef) {
     for consistency in [Eventual, Linearizable] {
         let (key, consistency) = ("a".to_owned(), consistency.into());
         let request = v1::ReadRequest { key, consistency, ..about(vault) };
-        let answer = node.reads().read(request).await.unwrap().into_inner();
-        assert_eq!((answer.value, answer.block_height), (None, 0));
+        let reply = node.reads().read(request).await.unwrap().into_inner();
+        assert_eq!((reply.value, reply.block_height), (None, 0));
     }
-    let answer = node.reads().batch_read(batch_read(vault)).await.unwrap().into_inner();
-    assert_eq!((answer.results.len(), answer.block_height), (2, 0));
-    assert!(answer.results.iter().all(|one| !one.found && one.value.is_none()), "{answer:?}");
-    let answer = node.reads().list_entities(naming(vault)).await.unwrap().into_inner();
-    assert_eq!(answer, v1::ListEntitiesResponse::default());
-    let answer = node.reads().list_relationships(naming(vault)).await.unwrap().into_inner();
-    assert_eq!(answer, v1::ListRelationshipsResponse::default());
+    let reply = node.reads().batch_read(batch_read(vault)).await.unwrap().into_inner();
+    assert_eq!((reply.results.len(), reply.block_height), (2, 0));
+    assert!(reply.results.iter().all(|one| !one.found && one.value.is_none()), "{reply:?}");
+    let reply = node.reads().list_entities(naming(vault)).await.unwrap().into_inner();
+    assert_eq!(reply, v1::ListEntitiesResponse::default());
+    let reply = node.reads().list_relationships(naming(vault)).await.unwrap().into_inner();
+    assert_eq!(reply, v1::ListRelationshipsResponse::default());
     let resource_type = "doc".to_owned();
     let request = v1::ListResourcesRequest { resource_type, ..about(vault) };
-    let answer = node.reads().list_resources(request).await.unwrap().into_inner();
-    assert_eq!(answer, v1::ListResourcesResponse::default());
-    let answer = node.reads().get_tip(naming(vault)).await.unwrap().into_inner();
-    assert_eq!(answer, v1::GetTipResponse::default());
+    let reply = node.reads().list_resources(request).await.unwrap().into_inner();
+    assert_eq!(reply, v1::ListResourcesResponse::default());
+    let reply = node.reads().get_tip(naming(vault)).await.unwrap().into_inner();
+    assert_eq!(reply, v1::GetTipResponse::default());
 }
 
 /// The setting allows writes to create vaults, but never namespaces.
 async fn writes_do_not_create_namespaces(node: &Node) {
     let nowhere = VaultRef::new(4_711, 77);
-    for answer in [
+    for reply in [
         node.put(nowhere, "a", b"1").await.map(drop),
         node.read(nowhere, "a").await.map(drop),
         node.reads().batch_read(batch_read(nowhere)).await.map(drop),
         node.reads().list_entities(naming(nowhere)).await.map(drop),
         node.reads().list_relationships(naming(nowhere)).await.map(drop),
     ] {
-        assert_rejected(answer, Code::NotFound, "NAMESPACE_NOT_FOUND");
+        assert_rejected(reply, Code::NotFound, "NAMESPACE_NOT_FOUND");
     }
 }
 
@@ -75,8 +75,8 @@ async fn first_writes_may_race(nodes: &[Node], vault: VaultRef) {
         ..about(vault)
     };
     for node in nodes {
-        let answer = node.reads().list_entities(request.clone()).await.unwrap().into_inner();
-        assert_eq!(answer.entities.len(), nodes.len());
+        let reply = node.reads().list_entities(request.clone()).await.unwrap().into_inner();
+        assert_eq!(reply.entities.len(), nodes.len());
     }
 }
 
@@ -101,8 +101,8 @@ async fn vault_is_created_by_first_write() {
     for number in 0..4 {
         let request =
             v1::CreateVaultRequest { namespace_id: Some(namespace.into()), ..Default::default() };
-        let answer = nodes[number % 3].admin().create_vault(request).await.unwrap().into_inner();
-        drawn.push(answer.vault_id.unwrap().id);
+        let reply = nodes[number % 3].admin().create_vault(request).await.unwrap().into_inner();
+        drawn.push(reply.vault_id.unwrap().id);
     }
     assert_eq!(drawn, [1, 3, 5, 6], "assigned IDs skip chosen ones");
     for node in &nodes {
@@ -116,8 +116,8 @@ async fn list_of_vaults(node: &Node, namespace: Option<NamespaceId>, expected: &
     let namespace_id = namespace.map(v1::NamespaceId::from);
     eventually("the node lists all vaults", async || {
         let request = v1::ListVaultsRequest { namespace_id, ..Default::default() };
-        let answer = node.admin().list_vaults(request).await.map_err(|status| why(&status).1)?;
-        let listed: Vec<VaultRef> = answer.into_inner().vaults.iter().map(vault_of).collect();
+        let reply = node.admin().list_vaults(request).await.map_err(|status| why(&status).1)?;
+        let listed: Vec<VaultRef> = reply.into_inner().vaults.iter().map(vault_of).collect();
         if listed == expected { Ok(()) } else { Err(format!("{listed:?}")) }
     })
     .await;
@@ -132,11 +132,11 @@ fn vault_of(reported: &v1::GetVaultResponse) -> VaultRef {
 async fn pages<T>(
     nodes: &[Node],
     first: usize,
-    ask: impl AsyncFn(&Node, Option<Vec<u8>>) -> (Vec<T>, Option<Vec<u8>>),
+    query: impl AsyncFn(&Node, Option<Vec<u8>>) -> (Vec<T>, Option<Vec<u8>>),
 ) -> Vec<T> {
     let (mut found, mut page_token) = (Vec::new(), None);
     for page in first.. {
-        let (items, next) = ask(&nodes[page % nodes.len()], page_token).await;
+        let (items, next) = query(&nodes[page % nodes.len()], page_token).await;
         assert!(items.len() <= PAGE_ITEMS as usize);
         found.extend(items);
         page_token = next;
@@ -151,8 +151,8 @@ async fn pages_of_vaults(nodes: &[Node], first: usize) -> Vec<v1::GetVaultRespon
     pages(nodes, first, async |node, page_token| {
         let page_size = Some(PAGE_ITEMS);
         let request = v1::ListVaultsRequest { page_size, page_token, ..Default::default() };
-        let answer = node.admin().list_vaults(request).await.unwrap().into_inner();
-        (answer.vaults, answer.next_page_token)
+        let reply = node.admin().list_vaults(request).await.unwrap().into_inner();
+        (reply.vaults, reply.next_page_token)
     })
     .await
 }
@@ -161,8 +161,8 @@ async fn pages_of_namespaces(nodes: &[Node], first: usize) -> Vec<v1::GetNamespa
     pages(nodes, first, async |node, page_token| {
         let page_size = PAGE_ITEMS;
         let request = v1::ListNamespacesRequest { page_size, page_token, ..Default::default() };
-        let answer = node.admin().list_namespaces(request).await.unwrap().into_inner();
-        (answer.namespaces, answer.next_page_token)
+        let reply = node.admin().list_namespaces(request).await.unwrap().into_inner();
+        (reply.namespaces, reply.next_page_token)
     })
     .await
 }
@@ -214,8 +214,8 @@ async fn vault_retention_truncates_history_on_every_replica() {
             // Marked as forwarded, so that the node serves it locally or fails.
             let mut request = Request::new(request);
             request.metadata_mut().insert("ledger-forwarded", MetadataValue::from_static("1"));
-            let answer = node.reads().historical_read(request).await?.into_inner();
-            Ok::<_, Status>(answer.value)
+            let reply = node.reads().historical_read(request).await?.into_inner();
+            Ok::<_, Status>(reply.value)
         };
         wait_block(&replica, forgets, BLOCKS).await;
         let (floor, _) = assert_unavailable(value_at(forgets, 1).await);
@@ -248,8 +248,8 @@ async fn namespaces_are_reported_as_listed(node: &Node, listed: &[v1::GetNamespa
         assert_eq!(reported.member_nodes.len(), 3, "{reported:?}");
         assert!(reported.created_at.is_some_and(|time| time.seconds > 0), "{reported:?}");
     }
-    let refused = get(Lookup::Name("nobody".to_owned())).await;
-    assert_rejected(refused, Code::NotFound, "NAMESPACE_NOT_FOUND");
+    let rejected = get(Lookup::Name("nobody".to_owned())).await;
+    assert_rejected(rejected, Code::NotFound, "NAMESPACE_NOT_FOUND");
     let vault_id = Some(v1::VaultId { id: 4_711 });
     let request = v1::GetVaultRequest { namespace_id: listed[0].namespace_id, vault_id };
     assert_rejected(node.admin().get_vault(request).await, Code::NotFound, "VAULT_NOT_FOUND");

@@ -19,15 +19,15 @@ const FLOOD: u64 = 3_000;
 
 struct Stream {
     requests: mpsc::Sender<v1::WriteStreamRequest>,
-    answers: Streaming<v1::WriteStreamResponse>,
+    replies: Streaming<v1::WriteStreamResponse>,
 }
 
 impl Stream {
     async fn open(node: &Node) -> Stream {
         let (requests, outgoing) = mpsc::channel(2 * FLOOD as usize);
         let outgoing = ReceiverStream::new(outgoing);
-        let answers = node.ledger().write_stream(outgoing).await.unwrap().into_inner();
-        Stream { requests, answers }
+        let replies = node.ledger().write_stream(outgoing).await.unwrap().into_inner();
+        Stream { requests, replies }
     }
 
     fn send(&self, correlation_id: u64, write: Option<v1::WriteRequest>) {
@@ -36,42 +36,42 @@ impl Stream {
     }
 
     async fn take(&mut self, count: usize) -> BTreeMap<u64, Streamed> {
-        take(&mut self.answers, count).await
+        take(&mut self.replies, count).await
     }
 }
 
 /// Receives the next `count` responses of a stream, by correlation ID.
 async fn take(
-    answers: &mut Streaming<v1::WriteStreamResponse>,
+    replies: &mut Streaming<v1::WriteStreamResponse>,
     count: usize,
 ) -> BTreeMap<u64, Streamed> {
     let mut taken = BTreeMap::new();
     while taken.len() < count {
-        let answer = answers.message().await.unwrap().expect("the stream ended early");
-        let result = answer.result.expect("a response or a rejection");
-        assert!(taken.insert(answer.correlation_id, result).is_none(), "duplicate response");
+        let reply = replies.message().await.unwrap().expect("the stream ended early");
+        let result = reply.result.expect("a response or a rejection");
+        assert!(taken.insert(reply.correlation_id, result).is_none(), "duplicate response");
     }
     taken
 }
 
 fn success(streamed: &Streamed) -> &v1::WriteSuccess {
     match streamed {
-        Streamed::Answer(v1::WriteResponse { result: Some(Written::Success(success)) }) => success,
+        Streamed::Reply(v1::WriteResponse { result: Some(Written::Success(success)) }) => success,
         other => panic!("{other:?}"),
     }
 }
 
 fn rejection(streamed: &Streamed) -> &v1::WriteError {
     match streamed {
-        Streamed::Answer(v1::WriteResponse { result: Some(Written::Error(error)) }) => error,
+        Streamed::Reply(v1::WriteResponse { result: Some(Written::Error(error)) }) => error,
         other => panic!("{other:?}"),
     }
 }
 
-fn refusal(streamed: &Streamed) -> &v1::Refusal {
+fn rejection(streamed: &Streamed) -> &v1::Rejection {
     match streamed {
-        Streamed::Refusal(refusal) => refusal,
-        Streamed::Answer(answer) => panic!("{answer:?}"),
+        Streamed::Rejection(rejection) => rejection,
+        Streamed::Reply(reply) => panic!("{reply:?}"),
     }
 }
 
@@ -97,23 +97,23 @@ async fn stream_responses_match_unary_writes(node: &Node, vault: VaultRef) {
     let mut proved = write_request(vault, vec![set("proved", b"1")]);
     proved.include_tx_proof = true;
     stream.send(6, Some(proved));
-    let answers = stream.take(6).await;
+    let replies = stream.take(6).await;
 
-    let limit = refusal(&answers[&1]);
+    let limit = rejection(&replies[&1]);
     assert_eq!((limit.code, limit.reason.as_str()), (3, "LIMIT_EXCEEDED"));
     assert_eq!(limit.metadata["limit"], "key_bytes_max");
     assert_eq!(limit.fields, ["operations[0].key"]);
-    let missing = refusal(&answers[&2]);
+    let missing = rejection(&replies[&2]);
     assert!(missing.reason == "INVALID_ARGUMENT" && missing.fields == ["write"], "{missing:?}");
-    let unknown = refusal(&answers[&3]);
+    let unknown = rejection(&replies[&3]);
     assert_eq!((unknown.code, unknown.reason.as_str()), (5, "VAULT_NOT_FOUND"));
-    let taken = rejection(&answers[&4]);
+    let taken = rejection(&replies[&4]);
     assert_eq!((taken.code(), taken.key.as_str()), (v1::WriteErrorCode::KeyExists, "again"));
-    assert_eq!(success(&answers[&5]).tx_id, success(&first[&7]).tx_id, "one transaction");
-    let proved = success(&answers[&6]);
+    assert_eq!(success(&replies[&5]).tx_id, success(&first[&7]).tx_id, "one transaction");
+    let proved = success(&replies[&6]);
     assert!(proved.block_header.is_some() && proved.tx_proof.is_some());
     drop(stream.requests);
-    assert!(stream.answers.message().await.unwrap().is_none(), "the stream ends cleanly");
+    assert!(stream.replies.message().await.unwrap().is_none(), "the stream ends cleanly");
 }
 
 /// Writes with ascending sequence numbers are proposed in arrival order, whichever node is the leader.
@@ -127,11 +127,11 @@ async fn sequenced_writes_keep_their_order(node: &Node, vaults: &[VaultRef], cli
             stream.send(id, Some(counted(*vault, client, sequence)));
         }
     }
-    let answers = stream.take((EACH * all) as usize).await;
+    let replies = stream.take((EACH * all) as usize).await;
     for index in 0..all {
         let mut height = 0;
         for sequence in 1..=EACH {
-            let success = success(&answers[&(sequence * all + index)]);
+            let success = success(&replies[&(sequence * all + index)]);
             assert_eq!(success.assigned_sequence, sequence);
             assert!(success.block_height >= height, "{sequence} committed before its predecessor");
             height = success.block_height;
@@ -146,9 +146,9 @@ async fn flood_gets_all_responses(node: &Node, vault: VaultRef) {
         let key = format!("flood/{number}");
         stream.send(number, Some(write_request(vault, vec![set(&key, b"x")])));
     }
-    let answers = stream.take(FLOOD as usize).await;
-    assert_eq!(answers.len() as u64, FLOOD);
-    answers.values().for_each(|answer| assert!(success(answer).block_height > 0));
+    let replies = stream.take(FLOOD as usize).await;
+    assert_eq!(replies.len() as u64, FLOOD);
+    replies.values().for_each(|reply| assert!(success(reply).block_height > 0));
     let last = format!("flood/{}", FLOOD - 1);
     assert_eq!(node.read(vault, &last).await.unwrap().as_deref(), Some(&b"x"[..]));
 }
@@ -169,7 +169,7 @@ const HEAVY_BYTES: usize = 64 * 1024;
 /// Number of writes in a flood: far more than a server may buffer for one client.
 const HEAVY_FLOOD: u64 = 8_000;
 /// A write that is not accepted within this time is blocked by backpressure.
-const PATIENCE: Duration = Duration::from_secs(2);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Extra memory that a server may need while a client does not read: writes in flight, in the transport and in the log.
 const HELD_BYTES_MAX: u64 = 192 << 20;
 
@@ -193,11 +193,11 @@ async fn write_stream_applies_backpressure_to_client_that_does_not_read() {
 
     let (requests, outgoing) = mpsc::channel(1);
     let outgoing = ReceiverStream::new(outgoing);
-    let mut answers = node.ledger().write_stream(outgoing).await.unwrap().into_inner();
+    let mut replies = node.ledger().write_stream(outgoing).await.unwrap().into_inner();
     let mut sent = 0;
     while sent < HEAVY_FLOOD {
         let sending = requests.send(heavy(vault, &key, sent));
-        match tokio::time::timeout(PATIENCE, sending).await {
+        match tokio::time::timeout(WAIT_TIMEOUT, sending).await {
             Ok(taken) => taken.unwrap(),
             Err(_) => break,
         }
@@ -221,11 +221,11 @@ async fn write_stream_applies_backpressure_to_client_that_does_not_read() {
         }
         drop(requests);
     };
-    let ((), taken) = tokio::join!(sending, take(&mut answers, all as usize));
+    let ((), taken) = tokio::join!(sending, take(&mut replies, all as usize));
     for streamed in taken.values() {
         assert_eq!(rejection(streamed).code(), v1::WriteErrorCode::KeyExists);
     }
-    assert!(answers.message().await.unwrap().is_none(), "each write gets exactly one response");
+    assert!(replies.message().await.unwrap().is_none(), "each write gets exactly one response");
 }
 
 /// Submits writes until it is stopped, and returns those that were acknowledged.
@@ -289,7 +289,7 @@ async fn write_stream_ends_with_reason_on_shutdown() {
     let mut stream = Stream::open(&cluster.node(0)).await;
     stream.send(1, Some(write_request(vault, vec![set("before", b"1")])));
     stream.take(1).await;
-    let (status, ended) = tokio::join!(cluster.servers[0].stop(), stream.answers.message());
+    let (status, ended) = tokio::join!(cluster.servers[0].stop(), stream.replies.message());
     let ended = ended.expect_err("the stream must end with an error");
     assert_why(&ended, Code::Unavailable, "DRAINING");
     assert!(status.unwrap().success());

@@ -69,9 +69,9 @@ async fn batches_are_atomic(node: &Node, vault: VaultRef) {
         vec![set("b/1", b"x"), grant("doc:1", "viewer", "user:a")],
         vec![grant("doc:1", "viewer", "user:a")],
     ];
-    let answer = node.writes().batch_write(batch(parts)).await.unwrap().into_inner();
-    let Some(v1::batch_write_response::Result::Success(success)) = answer.result else {
-        panic!("{answer:?}")
+    let reply = node.writes().batch_write(batch(parts)).await.unwrap().into_inner();
+    let Some(v1::batch_write_response::Result::Success(success)) = reply.result else {
+        panic!("{reply:?}")
     };
     let outcomes: Vec<v1::OperationOutcome> = success.operation_outcomes().collect();
     use v1::OperationOutcome::{AlreadyExists, Created};
@@ -82,9 +82,9 @@ async fn batches_are_atomic(node: &Node, vault: VaultRef) {
 
     let parts =
         vec![vec![set("b/2", b"x")], vec![set_if("b/1", b"y", Some(Condition::NotExists(true)))]];
-    let answer = node.writes().batch_write(batch(parts)).await.unwrap().into_inner();
-    let Some(v1::batch_write_response::Result::Error(error)) = answer.result else {
-        panic!("{answer:?}")
+    let reply = node.writes().batch_write(batch(parts)).await.unwrap().into_inner();
+    let Some(v1::batch_write_response::Result::Error(error)) = reply.result else {
+        panic!("{reply:?}")
     };
     assert_eq!((error.code(), error.key.as_str()), (v1::WriteErrorCode::KeyExists, "b/1"));
     assert_eq!(node.read(vault, "b/2").await.unwrap(), None);
@@ -158,8 +158,8 @@ async fn nothing_is_forwarded_twice(cluster: &Cluster, vault: VaultRef) {
     for (server, replica) in cluster.servers.iter().zip(cluster.replicas()) {
         let mut writes = WriteServiceClient::new(replica.channel());
         match writes.write(write_request(vault, vec![set("forwarded", b"1")])).await {
-            Ok(answer) => {
-                let leader = answer.metadata().get("ledger-leader").expect("the leader is named");
+            Ok(reply) => {
+                let leader = reply.metadata().get("ledger-leader").expect("the leader is named");
                 assert_eq!(leader.to_str().unwrap(), server.address());
                 led_by.insert(server.address());
             }

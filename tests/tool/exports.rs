@@ -41,23 +41,23 @@ fn chunk(number: usize) -> v1::ExportBulkResponse {
 }
 
 /// Returns the number of the first requested chunk.
-fn asked(request: &v1::ExportBulkRequest) -> usize {
+fn requested(request: &v1::ExportBulkRequest) -> usize {
     if request.cursor.is_empty() { 0 } else { request.cursor.parse().unwrap() }
 }
 
 /// Makes the node send all requested chunks.
 pub(super) fn send_all(node: &Node) {
     *node.exports.delay.lock() = Duration::ZERO;
-    node.exports.answer(|_, request| Ok((asked(request)..CHUNKS).map(|n| Ok(chunk(n))).collect()));
+    node.exports.reply(|_, request| Ok((requested(request)..CHUNKS).map(|n| Ok(chunk(n))).collect()));
 }
 
 /// Makes the node send two chunks, break the stream, and then stop responding.
 fn send_two(node: &Arc<Node>) {
     *node.exports.delay.lock() = Duration::ZERO;
     let silent = node.clone();
-    node.exports.answer(move |_, request| {
+    node.exports.reply(move |_, request| {
         *silent.exports.delay.lock() = FOREVER;
-        let first = asked(request);
+        let first = requested(request);
         let sent = (first..CHUNKS).take(2).map(|number| Ok(chunk(number)));
         Ok(sent.chain([Err(Status::unavailable("the node stops"))]).collect())
     });
@@ -68,7 +68,7 @@ async fn export_resumes_after_kill_with_identical_output() {
     let scene = Scene::new(&bundle()).await;
     let path = |name: &str| scene.folder.path().join(name);
     send_all(&scene.node);
-    scene.says("export whole.jsonl");
+    scene.reports("export whole.jsonl");
     let whole = std::fs::read(path("whole.jsonl")).unwrap();
     assert_eq!(whole.iter().filter(|byte| **byte == b'\n').count(), 3 * CHUNKS);
 
@@ -95,7 +95,7 @@ async fn export_resumes_after_kill_with_identical_output() {
     assert!(other.complaint.contains("another export is unfinished"), "{other:?}");
     send_all(&scene.node);
     let done: serde_json::Value =
-        serde_json::from_str(&scene.says(&format!("{LINE} -o json"))).unwrap();
+        serde_json::from_str(&scene.reports(&format!("{LINE} -o json"))).unwrap();
     assert_eq!(
         (&done["height"], &done["entities"], &done["relationships"]),
         (&HEIGHT.into(), &CHUNKS.into(), &(2 * CHUNKS).into())

@@ -10,7 +10,7 @@ use tonic::Code;
 use super::exports;
 use super::harness::{Scene, ToolOutput};
 use crate::support::chain::bundle;
-use crate::support::refusal;
+use crate::support::rejection;
 
 fn run(arguments: &[&str]) -> String {
     let output = Command::new(tool_program()).args(arguments).env_clear().output().unwrap();
@@ -87,34 +87,34 @@ async fn errors_suggest_next_step() {
         (Code::FailedPrecondition, "VAULT_UNAVAILABLE", "`vault-status` shows"),
         (Code::PermissionDenied, "WRONG_CLIENT_SECRET", "a different --client-id"),
     ] {
-        scene.node.writes.answer(move |_, _| Err(refusal(code, reason, &[], None)));
-        let said = scene.run("--deadline 2s put --key colour --value blue");
-        assert!(said.exit_code == Some(1) && said.complaint.contains(advice), "{reason}: {said:?}");
+        scene.node.writes.reply(move |_, _| Err(rejection(code, reason, &[], None)));
+        let output = scene.run("--deadline 2s put --key colour --value blue");
+        assert!(output.exit_code == Some(1) && output.complaint.contains(advice), "{reason}: {output:?}");
     }
-    let said = scene.run("-a 127.0.0.1:1 --deadline 1s put --key colour --value blue");
-    assert!(said.exit_code == Some(1) && said.complaint.contains("set --addresses"), "{said:?}");
-    assert!(said.complaint.contains("local cluster with `demo --keep`"), "{said:?}");
+    let output = scene.run("-a 127.0.0.1:1 --deadline 1s put --key colour --value blue");
+    assert!(output.exit_code == Some(1) && output.complaint.contains("set --addresses"), "{output:?}");
+    assert!(output.complaint.contains("local cluster with `demo --keep`"), "{output:?}");
     for line in ["put --key colour --value blue", "cluster-status"] {
-        let said = scene.run(&format!("-a 127.0.0.1 {line}"));
-        assert!(said.exit_code == Some(64) && said.complaint.contains("HOST:PORT"), "{said:?}");
+        let output = scene.run(&format!("-a 127.0.0.1 {line}"));
+        assert!(output.exit_code == Some(64) && output.complaint.contains("HOST:PORT"), "{output:?}");
     }
     let mut fresh = scene.command("get --key colour");
-    let said = ToolOutput::from(fresh.env_remove("LEDGER_TRUST").output().unwrap());
-    assert!(said.exit_code == Some(1), "{said:?}");
-    assert!(said.complaint.contains("use --trust-on-first-use"), "{said:?}");
-    let said = scene.run("get --linearisable");
-    assert!(said.exit_code == Some(64) && said.complaint.contains("'--linearizable'"), "{said:?}");
+    let output = ToolOutput::from(fresh.env_remove("LEDGER_TRUST").output().unwrap());
+    assert!(output.exit_code == Some(1), "{output:?}");
+    assert!(output.complaint.contains("use --trust-on-first-use"), "{output:?}");
+    let output = scene.run("get --linearisable");
+    assert!(output.exit_code == Some(64) && output.complaint.contains("'--linearizable'"), "{output:?}");
 }
 
 /// Without a leader, 7 may also be the name of another namespace, so writes fail unless it is given as `id:7`.
 #[tokio::test(flavor = "multi_thread")]
 async fn write_rejects_ambiguous_namespace_without_leader() {
     let scene = Scene::new(&bundle()).await;
-    let leaderless = || refusal(Code::Unavailable, "NO_LEADER", &[], None);
-    scene.node.namespaces_by_name.answer(move |_, _| Err(leaderless()));
+    let leaderless = || rejection(Code::Unavailable, "NO_LEADER", &[], None);
+    scene.node.namespaces_by_name.reply(move |_, _| Err(leaderless()));
     for line in ["put --key colour --value blue", "delete --key colour", "remove-expired -n 7"] {
-        let said = scene.run(&format!("--deadline 500ms {line}"));
-        assert!(said.exit_code == Some(1) && said.complaint.contains("specify id:7"), "{said:?}");
+        let output = scene.run(&format!("--deadline 500ms {line}"));
+        assert!(output.exit_code == Some(1) && output.complaint.contains("specify id:7"), "{output:?}");
     }
     assert_eq!(scene.node.writes.count(), 0);
     scene.run("--deadline 2s put -n id:7 --key colour --value blue");
@@ -128,9 +128,9 @@ async fn progress_bar_is_drawn_only_on_terminal() {
     let drawn = on_terminal(&scene.command("export drawn.jsonl")).output().unwrap();
     let drawn = ToolOutput::from(drawn);
     assert_eq!(drawn.exit_code, Some(0), "{drawn:?}");
-    assert!(drawn.answer.contains(": exporting") && drawn.answer.contains('\u{1b}'), "{drawn:?}");
+    assert!(drawn.reply.contains(": exporting") && drawn.reply.contains('\u{1b}'), "{drawn:?}");
     let plain = scene.run("export plain.jsonl");
     assert_eq!(plain.exit_code, Some(0), "{plain:?}");
     assert!(!plain.complaint.contains("exporting"), "{plain:?}");
-    assert!(!(plain.answer + &plain.complaint).contains('\u{1b}'));
+    assert!(!(plain.reply + &plain.complaint).contains('\u{1b}'));
 }

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use tonic::Code;
 
 use crate::support::chain::remembered;
-use crate::support::{Node, refusal, start};
+use crate::support::{Node, rejection, start};
 
 /// A fake node, and the working directory of the CLI.
 pub(crate) struct Scene {
@@ -24,7 +24,7 @@ pub(crate) struct Scene {
 #[derive(Debug)]
 pub(crate) struct ToolOutput {
     pub(crate) exit_code: Option<i32>,
-    pub(crate) answer: String,
+    pub(crate) reply: String,
     pub(crate) complaint: String,
 }
 
@@ -33,7 +33,7 @@ impl From<Output> for ToolOutput {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         ToolOutput {
             exit_code: output.status.code(),
-            answer: text(&output.stdout),
+            reply: text(&output.stdout),
             complaint: text(&output.stderr),
         }
     }
@@ -44,8 +44,8 @@ impl Scene {
     pub(crate) async fn new(trust: &TrustBundle) -> Scene {
         let (node, address) = start().await;
         // The CLI's namespace is given by ID, and no namespace has that number as its name.
-        let unknown = || refusal(Code::NotFound, "NAMESPACE_NOT_FOUND", &[], None);
-        node.namespaces_by_name.answer(move |_, _| Err(unknown()));
+        let unknown = || rejection(Code::NotFound, "NAMESPACE_NOT_FOUND", &[], None);
+        node.namespaces_by_name.reply(move |_, _| Err(unknown()));
         let scene = Scene { node, folder: tempfile::tempdir().unwrap(), address };
         write_bundle(&scene.folder.path().join("cluster.trust"), trust).unwrap();
         scene
@@ -80,10 +80,10 @@ impl Scene {
     }
 
     /// Runs a command line, asserts that it succeeds, and returns its standard output.
-    pub(crate) fn says(&self, line: &str) -> String {
-        let said = self.run(line);
-        assert_eq!(said.exit_code, Some(0), "{line}: {said:?}");
-        said.answer
+    pub(crate) fn reports(&self, line: &str) -> String {
+        let output = self.run(line);
+        assert_eq!(output.exit_code, Some(0), "{line}: {output:?}");
+        output.reply
     }
 
     /// Returns the checkpoint files that the CLI has stored.

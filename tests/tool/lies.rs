@@ -17,7 +17,7 @@ use crate::support::VAULT;
 use crate::support::chain::{Cluster, Log, bundle, bundle_of, convicting, now};
 
 /// Exit code for a response that failed verification.
-const REFUSED: Option<i32> = Some(2);
+const REJECTED: Option<i32> = Some(2);
 /// Exit code for a failure that is unrelated to data integrity.
 const FAILED: Option<i32> = Some(1);
 /// Every command that verifies a proof.
@@ -80,20 +80,20 @@ fn posing(vault: VaultRef, log_epoch: u64) -> Log {
 /// Applies `change` to the honest responses that `get` and `history` receive for the vault.
 fn in_reads(scene: &Scene, change: impl Fn(&mut VerifiedRead) + Send + Sync + 'static) {
     let cluster = honest(TIP);
-    scene.node.verified.answer(move |_, request| {
-        let mut answer = cluster.answer(request);
+    scene.node.verified.reply(move |_, request| {
+        let mut reply = cluster.reply(request);
         if request.namespace_id != Some(v1::NamespaceId { id: 0 }) {
-            let mut read = VerifiedRead::decode(&answer.package).unwrap();
+            let mut read = VerifiedRead::decode(&reply.package).unwrap();
             change(&mut read);
-            answer.package = read.encode();
+            reply.package = read.encode();
         }
-        Ok(answer)
+        Ok(reply)
     });
 }
 
 fn in_receipts(scene: &Scene, change: impl Fn(&mut Receipt) + Send + Sync + 'static) {
     let cluster = honest(TIP);
-    scene.node.receipts.answer(move |_, request| {
+    scene.node.receipts.reply(move |_, request| {
         let mut receipt = Receipt::decode(&cluster.receipt(request).package).unwrap();
         change(&mut receipt);
         Ok(v1::GetReceiptResponse { package: receipt.encode() })
@@ -103,25 +103,25 @@ fn in_receipts(scene: &Scene, change: impl Fn(&mut Receipt) + Send + Sync + 'sta
 /// Limits list pages to three items, and applies `change` to the honest first page.
 fn in_lists(scene: &Scene, change: impl Fn(&mut VerifiedList) + Send + Sync + 'static) {
     let cluster = honest(TIP);
-    scene.node.lists.answer(move |_, request| {
+    scene.node.lists.reply(move |_, request| {
         let request = v1::VerifiedListRequest { limit: 3, ..request.clone() };
-        let mut answer = cluster.list(&request);
+        let mut reply = cluster.list(&request);
         if request.page_token.is_empty() {
-            let mut list = VerifiedList::decode(&answer.package).unwrap();
+            let mut list = VerifiedList::decode(&reply.package).unwrap();
             change(&mut list);
-            answer.package = list.encode();
+            reply.package = list.encode();
         }
-        Ok(answer)
+        Ok(reply)
     });
 }
 
 /// Truncates list responses, so that they are not valid proofs.
 fn cut_short(scene: &Scene) {
     let cluster = honest(TIP);
-    scene.node.lists.answer(move |_, request| {
-        let mut answer = cluster.list(request);
-        answer.package.pop();
-        Ok(answer)
+    scene.node.lists.reply(move |_, request| {
+        let mut reply = cluster.list(request);
+        reply.package.pop();
+        Ok(reply)
     });
 }
 
@@ -241,9 +241,9 @@ const LIES: &[Lie] = &[
         words: "block header has height 1, expected 2",
         report: |scene| {
             let cluster = honest(TIP);
-            scene.node.verified.answer(move |_, request| {
+            scene.node.verified.reply(move |_, request| {
                 let at_height = request.at_height.map(|height| height.min(1));
-                Ok(cluster.answer(&v1::VerifiedGetRequest { at_height, ..request.clone() }))
+                Ok(cluster.reply(&v1::VerifiedGetRequest { at_height, ..request.clone() }))
             });
         },
     },
@@ -258,21 +258,21 @@ async fn scene_of_one() -> Scene {
 }
 
 fn assert_trusted(scene: &Scene, line: &str) {
-    let answer = scene.says(line);
-    assert!(answer.contains("verified"), "{line}: {answer}");
+    let reply = scene.reports(line);
+    assert!(reply.contains("verified"), "{line}: {reply}");
 }
 
 /// Asserts that the command fails verification, and prints and stores nothing from the forged response.
 fn assert_rejected(scene: &Scene, name: &str, line: &str, words: &str) -> ToolOutput {
     let before = scene.remembered();
-    let said = scene.run(line);
-    assert_eq!(said.exit_code, REFUSED, "{name}: {line}: {said:?}");
+    let output = scene.run(line);
+    assert_eq!(output.exit_code, REJECTED, "{name}: {line}: {output:?}");
     let begin = "ledger-cli: VERIFICATION FAILED: ";
-    assert!(said.complaint.starts_with(begin), "{name}: {line}: {}", said.complaint);
-    assert!(said.complaint.contains(words), "{name}: {line}: not `{words}`: {}", said.complaint);
-    assert_eq!(said.answer, "", "{name}: {line}");
+    assert!(output.complaint.starts_with(begin), "{name}: {line}: {}", output.complaint);
+    assert!(output.complaint.contains(words), "{name}: {line}: not `{words}`: {}", output.complaint);
+    assert_eq!(output.reply, "", "{name}: {line}");
     assert_eq!(scene.remembered(), before, "{name}: {line}");
-    said
+    output
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -289,8 +289,8 @@ async fn forged_responses_are_rejected_with_precise_errors() {
 }
 
 /// Returns the path of the evidence file in a fork error.
-fn evidence(said: &ToolOutput) -> PathBuf {
-    let (_, path) = said.complaint.split_once("both signed checkpoints are saved in ").unwrap();
+fn evidence(output: &ToolOutput) -> PathBuf {
+    let (_, path) = output.complaint.split_once("both signed checkpoints are saved in ").unwrap();
     PathBuf::from(path.trim_end())
 }
 
@@ -301,8 +301,8 @@ async fn fork_evidence_keeps_both_checkpoints() {
     for (name, blocks) in [("a fork of the same length", TIP), ("a longer fork", TIP + 2)] {
         with_vault(forked(blocks)).serve(&scene.node);
         for line in PROVED {
-            let said = assert_rejected(&scene, name, line, "FORK detected in the log of vault 7/9");
-            let evidence = evidence(&said);
+            let output = assert_rejected(&scene, name, line, "FORK detected in the log of vault 7/9");
+            let evidence = evidence(&output);
             assert_eq!(evidence.parent().unwrap(), scene.state(), "{line}");
             let [first, second] = convicting(&evidence, &bundle());
             assert_eq!((first.size, second.size), (TIP + 1, blocks + 1), "{line}");
@@ -369,15 +369,15 @@ async fn bundle_with_lower_threshold_requires_manual_install() {
     cluster.system.lock().commit(&[(key.clone(), second.encode())]);
     let link = cluster.system.lock().read(&[key], None).encode();
     cluster.serve(&scene.node);
-    scene.node.bundles.answer(move |_, request| {
+    scene.node.bundles.reply(move |_, request| {
         let bundles = if request.from_sequence == 1 { vec![link.clone()] } else { Vec::new() };
         Ok(v1::GetTrustBundleResponse { bundles, voter_sets: Vec::new() })
     });
     // Two nodes sign `_system`, but only one signs the vault's log: enough for the second bundle only.
-    let said = scene.run("get --key config");
-    assert_eq!((said.exit_code, said.answer.as_str()), (REFUSED, ""), "{said:?}");
+    let output = scene.run("get --key config");
+    assert_eq!((output.exit_code, output.reply.as_str()), (REJECTED, ""), "{output:?}");
     let words = "bundle 2 requires fewer signatures than its predecessor";
-    assert!(said.complaint.contains(words), "{said:?}");
+    assert!(output.complaint.contains(words), "{output:?}");
     let file = scene.folder.path().join("cluster.trust");
     assert_eq!(read_bundle(&file).unwrap(), Some(first));
     write_bundle(&file, &second).unwrap();
@@ -391,10 +391,10 @@ async fn expired_entity_in_idle_vault_is_shown_absent() {
     let over = now() - 10;
     cluster.vault.lock().commit_until(&[entity("grant", b"yes")], over);
     cluster.serve(&scene.node);
-    let shown = scene.says("get --key grant");
+    let shown = scene.reports("get --key grant");
     let over = ledger_proof::display::rfc3339(over);
     assert!(shown.starts_with(&format!("grant\tabsent (expired at {over})\n")), "{shown}");
-    let listed = scene.says("list entities --prefix grant");
+    let listed = scene.reports("list entities --prefix grant");
     assert!(listed.starts_with("verified: all 0"), "{listed}");
 }
 
@@ -402,30 +402,30 @@ async fn expired_entity_in_idle_vault_is_shown_absent() {
 async fn truncated_list_is_not_reported_complete() {
     let scene = scene_of_one().await;
     let cluster = honest(TIP);
-    scene.node.lists.answer(move |_, request| {
-        let mut answer = cluster.list(&v1::VerifiedListRequest { limit: 2, ..request.clone() });
-        answer.next_page_token.clear();
-        Ok(answer)
+    scene.node.lists.reply(move |_, request| {
+        let mut reply = cluster.list(&v1::VerifiedListRequest { limit: 2, ..request.clone() });
+        reply.next_page_token.clear();
+        Ok(reply)
     });
-    let said = scene.run("list entities");
-    assert_eq!(said.exit_code, FAILED, "{said:?}");
-    assert!(said.complaint.contains("next_page_token"), "{said:?}");
-    assert!(said.answer.starts_with("a\t1\n") && !said.answer.contains("verified"), "{said:?}");
+    let output = scene.run("list entities");
+    assert_eq!(output.exit_code, FAILED, "{output:?}");
+    assert!(output.complaint.contains("next_page_token"), "{output:?}");
+    assert!(output.reply.starts_with("a\t1\n") && !output.reply.contains("verified"), "{output:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unavailable_node_is_not_a_verification_failure() {
     let scene = scene_of_one().await;
     let gone = || Status::unavailable("the node stops");
-    scene.node.verified.answer(move |_, _| Err(gone()));
-    scene.node.lists.answer(move |_, _| Err(gone()));
-    scene.node.receipts.answer(move |_, _| Err(gone()));
-    scene.node.growths.answer(move |_, _| Err(gone()));
+    scene.node.verified.reply(move |_, _| Err(gone()));
+    scene.node.lists.reply(move |_, _| Err(gone()));
+    scene.node.receipts.reply(move |_, _| Err(gone()));
+    scene.node.growths.reply(move |_, _| Err(gone()));
     for line in PROVED {
-        let said = scene.run(&format!("--deadline 300ms {line}"));
-        assert_eq!(said.exit_code, FAILED, "{line}: {said:?}");
-        assert!(!said.complaint.contains("REFUSED"), "{line}: {said:?}");
-        assert!(said.complaint.contains("the node stops"), "{line}: {said:?}");
-        assert_eq!(said.answer, "", "{line}");
+        let output = scene.run(&format!("--deadline 300ms {line}"));
+        assert_eq!(output.exit_code, FAILED, "{line}: {output:?}");
+        assert!(!output.complaint.contains("REFUSED"), "{line}: {output:?}");
+        assert!(output.complaint.contains("the node stops"), "{line}: {output:?}");
+        assert_eq!(output.reply, "", "{line}");
     }
 }

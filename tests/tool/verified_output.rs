@@ -14,7 +14,7 @@ use tonic::Code;
 
 use super::harness::Scene;
 use crate::support::chain::{Cluster, bundle};
-use crate::support::{VAULT, refusal};
+use crate::support::{VAULT, rejection};
 
 const RIVAL: NamespaceId = NamespaceId(8);
 /// Commands that verify, and the query that each must show.
@@ -48,7 +48,7 @@ async fn scene_with(block: &[(StateKey, Vec<u8>)]) -> (Scene, Arc<Cluster>) {
     cluster.vault.lock().commit(block);
     cluster.serve_blocks(&scene.node);
     let rival = v1::GetNamespaceResponse { namespace_id: Some(RIVAL.into()), ..Default::default() };
-    scene.node.namespaces_by_name.answer(move |_, _| Ok(rival.clone()));
+    scene.node.namespaces_by_name.reply(move |_, _| Ok(rival.clone()));
     (scene, cluster)
 }
 
@@ -63,11 +63,11 @@ fn last_json(text: &str) -> Value {
 
 /// Runs a command in both formats, which must show the query, the vault and the block time. Returns both.
 fn assert_shows(scene: &Scene, line: &str, query: &str, time: &str) -> (String, Value) {
-    let text = scene.says(line);
+    let text = scene.reports(line);
     for part in [query, "7/9", time] {
         assert!(text.contains(part), "{line}: no {part}: {text}");
     }
-    let json = last_json(&scene.says(&format!("{line} -o json")));
+    let json = last_json(&scene.reports(&format!("{line} -o json")));
     let shown = ["query", "vault", "block_time"].map(|field| json[field].as_str());
     assert_eq!(shown, [query, "7/9", time].map(Some), "{line}: {json}");
     (text, json)
@@ -94,12 +94,12 @@ async fn verify_prints_proven_content() {
     let filtered = ("list relationships --relation owner", "relationships");
     for (line, query) in [QUERIES[0], QUERIES[1], QUERIES[2], QUERIES[3], QUERIES[6], filtered] {
         let file = format!("{}.proof", hex::encode(line));
-        scene.says(&format!("{line} -n acme --save-proof {file}"));
+        scene.reports(&format!("{line} -n acme --save-proof {file}"));
         let (text, _) = assert_shows(&scene, &format!("verify {file}"), query, &time);
         assert!(!text.contains("acme"), "{text}");
     }
-    scene.says("list relationships --resource d:1 --at-height 1 --save-proof past.proof");
-    let text = scene.says("verify past.proof");
+    scene.reports("list relationships --resource d:1 --at-height 1 --save-proof past.proof");
+    let text = scene.reports("verify past.proof");
     let summary = r#"verified: all 0 relationships with resource "d:1" in vault 7/9 at block 1"#;
     assert!(text.starts_with(&format!("{summary} ({time}; the newest is 2), ")), "{text}");
 }
@@ -111,7 +111,7 @@ async fn limited_list_is_marked_partial() {
     let (text, json) = assert_shows(&scene, line, "relationships", &block_time(&cluster));
     assert!(text.contains("\nverified: only the first 1 (--limit) relationships in"), "{text}");
     assert_eq!((&json["complete"], &json["items"]), (&false.into(), &1.into()));
-    assert!(scene.says("list relationships --limit 2").contains("\nverified: all 2 "));
+    assert!(scene.reports("list relationships --limit 2").contains("\nverified: all 2 "));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -122,8 +122,8 @@ async fn stored_data_cannot_pose_as_a_result() {
         .vault
         .lock()
         .commit(&[(key, Vec::new()), (StateKey::entity("config"), b"absent".to_vec())]);
-    assert!(scene.says("get --key config").starts_with("config\t\"absent\"\n"));
-    let text = scene.says("list entities");
+    assert!(scene.reports("get --key config").starts_with("config\t\"absent\"\n"));
+    let text = scene.reports("list entities");
     let summaries: Vec<&str> = text.lines().filter(|line| line.starts_with("verified")).collect();
     assert!(summaries.len() == 1 && summaries[0].starts_with("verified: all 2 entities"), "{text}");
 }
@@ -132,23 +132,23 @@ async fn stored_data_cannot_pose_as_a_result() {
 async fn forged_name_proof_is_rejected_by_every_command() {
     let (scene, cluster) = scene().await;
     let rival = cluster.system.lock().read(&[StateKey::entity("namespace-name/rival")], None);
-    scene.node.verified.answer(move |_, request| {
-        let mut answer = cluster.answer(request);
-        let mut read = VerifiedRead::decode(&answer.package).unwrap();
+    scene.node.verified.reply(move |_, request| {
+        let mut reply = cluster.reply(request);
+        let mut read = VerifiedRead::decode(&reply.package).unwrap();
         if format!("{:?}", request.keys).contains("namespace-name/") {
             read.items[0].value.clone_from(&rival.items[0].value);
         }
-        answer.package = read.encode();
-        Ok(answer)
+        reply.package = read.encode();
+        Ok(reply)
     });
     let lines = QUERIES.map(|(line, _)| line).into_iter();
     for line in lines.chain(["audit", "snapshot create backup.tar.gz"]) {
-        let said = scene.run(&format!("{line} -n acme"));
-        assert_eq!((said.exit_code, said.answer.as_str()), (Some(2), ""), "{line}: {said:?}");
+        let output = scene.run(&format!("{line} -n acme"));
+        assert_eq!((output.exit_code, output.reply.as_str()), (Some(2), ""), "{line}: {output:?}");
     }
-    let said = scene.run("audit -n 7 -o json");
+    let output = scene.run("audit -n 7 -o json");
     assert_eq!(
-        (said.exit_code, &last_json(&said.answer)["verdict"]),
+        (output.exit_code, &last_json(&output.reply)["verdict"]),
         (Some(2), &"tampered".into())
     );
 }
@@ -157,18 +157,18 @@ async fn forged_name_proof_is_rejected_by_every_command() {
 async fn node_cannot_hide_numeric_namespace_name() {
     let (scene, cluster) = scene().await;
     cluster.name_namespace(RIVAL, "7");
-    let not_found = || refusal(Code::NotFound, "NAMESPACE_NOT_FOUND", &[], None);
-    scene.node.namespaces_by_name.answer(move |_, _| Err(not_found()));
-    let said = scene.run("get -n 7 --key config");
-    assert!(said.exit_code == Some(64) && said.complaint.contains("id:7 or name:7"), "{said:?}");
+    let not_found = || rejection(Code::NotFound, "NAMESPACE_NOT_FOUND", &[], None);
+    scene.node.namespaces_by_name.reply(move |_, _| Err(not_found()));
+    let output = scene.run("get -n 7 --key config");
+    assert!(output.exit_code == Some(64) && output.complaint.contains("id:7 or name:7"), "{output:?}");
     // If it withholds the proof, the result names the namespace that was read instead.
-    scene.node.verified.answer(move |_, request| {
+    scene.node.verified.reply(move |_, request| {
         match format!("{:?}", request.keys).contains("namespace-name/") {
-            true => Err(refusal(Code::PermissionDenied, "NOT_PERMITTED", &[], None)),
-            false => Ok(cluster.answer(request)),
+            true => Err(rejection(Code::PermissionDenied, "NOT_PERMITTED", &[], None)),
+            false => Ok(cluster.reply(request)),
         }
     });
-    let text = scene.says("get -n 7 --key config");
+    let text = scene.reports("get -n 7 --key config");
     assert!(text.contains(r#"vault 7/9 (namespace "acme")"#), "{text}");
 }
 
@@ -177,20 +177,20 @@ async fn history_marks_unverified_claims() {
     let (scene, cluster) = scene().await;
     let time = block_time(&cluster);
     cluster.vault.lock().commit(&[(StateKey::entity("config"), b"new".to_vec())]);
-    let text = scene.says("history --key config");
+    let text = scene.reports("history --key config");
     assert!(text.starts_with(&format!("block 3\t{time}\tnew\nblock 1\t{time}\t{{}}\n")), "{text}");
     assert!(!text.contains("not verified"), "{text}");
-    scene.node.verified.answer(move |_, request| match request.at_height {
-        Some(_) => Err(refusal(Code::FailedPrecondition, "HEIGHT_UNAVAILABLE", &[], None)),
-        None => Ok(cluster.answer(request)),
+    scene.node.verified.reply(move |_, request| match request.at_height {
+        Some(_) => Err(rejection(Code::FailedPrecondition, "HEIGHT_UNAVAILABLE", &[], None)),
+        None => Ok(cluster.reply(request)),
     });
-    let text = scene.says("history --key config");
+    let text = scene.reports("history --key config");
     assert!(
         text.contains("not verified: a node reports that earlier versions are not retained"),
         "{text}"
     );
     // Even without rows, the summary rests on a proof.
-    scene.node.verified.answer(|_, _| Ok(v1::VerifiedGetResponse::default()));
+    scene.node.verified.reply(|_, _| Ok(v1::VerifiedGetResponse::default()));
     assert_eq!(scene.run("history -n id:7 --key config --limit 0").exit_code, Some(2));
 }
 
@@ -203,7 +203,7 @@ fn serve_snapshots(scene: &Scene, cluster: &Arc<Cluster>) {
     let own = (StateKey::entity(CLUSTER_KEY), entity.encode());
     cluster.system.lock().commit(&[own, counter("namespace"), counter("vault/7")]);
     let cluster = cluster.clone();
-    scene.node.block_ranges.answer(move |_, request| Ok(cluster.range(request)));
+    scene.node.block_ranges.reply(move |_, request| Ok(cluster.range(request)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -211,28 +211,28 @@ async fn snapshot_omits_only_vaults_that_are_proved_deleted() {
     let (scene, cluster) = scene().await;
     serve_snapshots(&scene, &cluster);
     // The fake node does not serve `ListVaults` at all.
-    scene.says("snapshot create whole.tar.gz");
-    let text = scene.says("snapshot verify whole.tar.gz");
+    scene.reports("snapshot create whole.tar.gz");
+    let text = scene.reports("snapshot verify whole.tar.gz");
     let vault = format!(r#"7/9 (namespace "acme") up to block 2 ({})"#, block_time(&cluster));
     assert!(text.contains(&vault), "{text}");
 
     for is_deleted in [false, true] {
         let cluster = cluster.clone();
-        scene.node.verified.answer(move |_, request| {
+        scene.node.verified.reply(move |_, request| {
             if request.namespace_id != Some(VAULT.namespace.into()) {
-                return Ok(cluster.answer(request));
+                return Ok(cluster.reply(request));
             }
             if is_deleted {
                 begin_deletion(&cluster);
             }
-            Err(refusal(Code::FailedPrecondition, "VAULT_DELETED", &[], None))
+            Err(rejection(Code::FailedPrecondition, "VAULT_DELETED", &[], None))
         });
-        let said = scene.run("snapshot create part.tar.gz");
+        let output = scene.run("snapshot create part.tar.gz");
         let (exit_code, words) = match is_deleted {
             true => (0, "vault 7/9 was deleted during the backup"),
             false => (1, "vault 7/9 is not deleted"),
         };
-        assert!(said.exit_code == Some(exit_code) && said.complaint.contains(words), "{said:?}");
+        assert!(output.exit_code == Some(exit_code) && output.complaint.contains(words), "{output:?}");
     }
 }
 

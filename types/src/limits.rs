@@ -29,10 +29,10 @@ pub const PAGE_ITEMS_MAX: usize = 10_000;
 /// A page ends once it reaches this many bytes.
 pub const PAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Largest response to a client that does not state its own limit: the default of gRPC clients.
-pub const ANSWER_BYTES_DEFAULT: usize = 4 * 1024 * 1024;
+pub const RESPONSE_BYTES_DEFAULT: usize = 4 * 1024 * 1024;
 /// Largest response to a client that states a higher limit. A block holds each transaction twice, decoded and
 /// canonical.
-pub const ANSWER_BYTES_MAX: usize = 32 * 1024 * 1024;
+pub const RESPONSE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Largest page token in bytes.
 pub const PAGE_TOKEN_BYTES_MAX: usize = 4096;
 /// Maximum headers in the chain proof of one response.

@@ -34,8 +34,8 @@ pub fn check(page: &TextFile, protocol: &FileDescriptorSet) -> Vec<Finding> {
         for (kind, names) in
             [("reason", unknown(errors, &reasons)), ("limit", unknown(row_limits, &limits))]
         {
-            let say = |name| format!("{methods} names the {kind} {name}, which has no row");
-            messages.extend(names.into_iter().map(say));
+            let emit = |name| format!("{methods} names the {kind} {name}, which has no row");
+            messages.extend(names.into_iter().map(emit));
         }
     }
     let methods = protocol.file.iter().flat_map(|file| &file.service).flat_map(|service| {
@@ -48,8 +48,8 @@ pub fn check(page: &TextFile, protocol: &FileDescriptorSet) -> Vec<Finding> {
             count => messages.push(format!("{method} has {count} rows under {METHODS:?}")),
         }
     }
-    let strangers = reported.iter().filter(|name| !methods.contains(*name));
-    messages.extend(strangers.map(|name| format!("{name} has a row but is not a method")));
+    let outsiders = reported.iter().filter(|name| !methods.contains(*name));
+    messages.extend(outsiders.map(|name| format!("{name} has a row but is not a method")));
     messages.into_iter().map(|message| Finding::new(&page.path, message)).collect()
 }
 
@@ -124,8 +124,8 @@ mod tests {
         assert_eq!(findings(TEXT, &both), [""; 0]);
         let missing = findings(TEXT, &["Keep", "Drop", "Look"]);
         assert!(missing.len() == 1 && missing[0].contains("Keeper/Look has 0 rows"), "{missing:?}");
-        let stranger = findings(TEXT, &["Keep"]);
-        assert!(stranger.len() == 1 && stranger[0].contains("Keeper/Drop"), "{stranger:?}");
+        let outsider = findings(TEXT, &["Keep"]);
+        assert!(outsider.len() == 1 && outsider[0].contains("Keeper/Drop"), "{outsider:?}");
         for (from, to, name) in [
             ("`A_B` |", "`E_F` |", "reason E_F"),
             ("| `keys_max` |\n\n##", "| `items_max` |\n\n##", "limit items_max"),

@@ -167,8 +167,8 @@ impl Section<'_> {
                 format!("{streamed}{}", type_link(name))
             };
             let request = side(method.client_streaming(), method.input_type());
-            let answer = side(method.server_streaming(), method.output_type());
-            self.page.line(format!("| `{}` | {request} | {answer} | {about} |", method.name()));
+            let reply = side(method.server_streaming(), method.output_type());
+            self.page.line(format!("| `{}` | {request} | {reply} | {about} |", method.name()));
         }
     }
 

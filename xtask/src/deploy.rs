@@ -136,10 +136,10 @@ fn container_messages(set: &Value, settings: &[Setting]) -> Vec<String> {
     if !list(container, "volumeMounts").iter().any(|m| text(m, &["mountPath"]) == directory) {
         messages.push(format!("no volume is mounted at the data directory {directory:?}"));
     }
-    let founders = effective(container, settings, "BOOTSTRAP_EXPECT");
+    let initial_members = effective(container, settings, "BOOTSTRAP_EXPECT");
     let replicas = text(set, &["spec", "replicas"]);
-    if founders != replicas {
-        messages.push(format!("{replicas} replicas, but BOOTSTRAP_EXPECT is {founders}"));
+    if initial_members != replicas {
+        messages.push(format!("{replicas} replicas, but BOOTSTRAP_EXPECT is {initial_members}"));
     }
     messages.extend(probe_messages(container));
     messages.extend(stop_messages(set, settings));

@@ -25,7 +25,7 @@ pub const FLOORS: &[(&str, &str)] = &[
 ];
 
 /// Unmaintained packages that must not be a dependency.
-pub const REFUSED: &[&str] = &["bincode", "instant", "rustls-pemfile", "serde_yaml"];
+pub const REJECTED: &[&str] = &["bincode", "instant", "rustls-pemfile", "serde_yaml"];
 
 /// Checks the pinned packages.
 pub fn check(file: &TextFile) -> Vec<Finding> {
@@ -48,7 +48,7 @@ fn complaint(package: &toml::Value) -> Option<String> {
     if field("source").is_some_and(|source| !source.starts_with("registry+")) {
         return Some(format!("{name} {version} does not come from a registry"));
     }
-    if REFUSED.contains(&name) {
+    if REJECTED.contains(&name) {
         return Some(format!("{name} is unmaintained"));
     }
     let (_, floor) = FLOORS.iter().find(|(floored, _)| *floored == name)?;

@@ -1,4 +1,4 @@
-//! `cargo xtask chaos`, `hand-over`, `hostile` and `drill`: soak tests and drills against real servers.
+//! `cargo xtask chaos`, `vault-move`, `hostile` and `drill`: soak tests and drills against real servers.
 //!
 //! Parses the command lines and passes the values to the test binary as environment variables. The faults, steps and
 //! checks are in `tests/chaos/` and `tests/cluster/`.
@@ -32,9 +32,9 @@ pub const RUNS: &[LongRun] = &[
         ],
     },
     LongRun {
-        name: "hand-over",
-        usage: "usage: cargo xtask hand-over --count N [--seed S]",
-        test: "chaos::hand_overs::soak",
+        name: "vault-move",
+        usage: "usage: cargo xtask vault-move --count N [--seed S]",
+        test: "chaos::vault_moves::soak",
         choices: &[Choice::new("--count", "LEDGER_HAND_OVERS", Values::To(100_000)), SEED],
     },
     LongRun {
@@ -186,8 +186,8 @@ mod tests {
                 "chaos --seed 18446744073709551615 --minutes 1 --mix kill",
                 vec![Some("1"), Some("kill"), Some("18446744073709551615")],
             ),
-            ("hand-over --count 1000", vec![None, Some("1000")]),
-            ("hand-over --count 3 --seed 7", vec![Some("7"), Some("3")]),
+            ("vault-move --count 1000", vec![None, Some("1000")]),
+            ("vault-move --count 3 --seed 7", vec![Some("7"), Some("3")]),
             ("hostile --minutes 10", vec![Some("10")]),
         ] {
             let values: Vec<_> = values.into_iter().map(|value| value.map(str::to_owned)).collect();
@@ -208,19 +208,19 @@ mod tests {
             ("chaos --minutes 3 --mix all --seed -1", "not -1"),
             ("chaos --minutes 3 --mix all --mix kill", "given twice"),
             ("chaos --minutes 3 --mix all --fast yes", "unknown argument --fast"),
-            ("hand-over", "--count is missing"),
-            ("hand-over --count", "--count needs a value"),
-            ("hand-over --count 0", "from 1 to 100000, not 0"),
-            ("hand-over --count 100001", "not 100001"),
-            ("hand-over --seed 7", "--count is missing"),
-            ("hand-over --count 1 --seed -1", "not -1"),
+            ("vault-move", "--count is missing"),
+            ("vault-move --count", "--count needs a value"),
+            ("vault-move --count 0", "from 1 to 100000, not 0"),
+            ("vault-move --count 100001", "not 100001"),
+            ("vault-move --seed 7", "--count is missing"),
+            ("vault-move --count 1 --seed -1", "not -1"),
             ("hostile", "--minutes is missing"),
             ("hostile --minutes", "--minutes needs a value"),
             ("hostile --minutes 0", "not 0"),
             ("hostile --minutes 3 --mix all", "unknown argument --mix"),
         ] {
-            let refusal = parse_line(line).expect_err(line);
-            assert!(refusal.contains(words), "{line}: {refusal}");
+            let rejection = parse_line(line).expect_err(line);
+            assert!(rejection.contains(words), "{line}: {rejection}");
         }
     }
 

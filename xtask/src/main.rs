@@ -90,8 +90,8 @@ fn do_long_run(root: &Path, run: &LongRun, arguments: &[String]) -> Result<ExitC
             let status = run.run(root, &variables)?;
             Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
         }
-        Err(refusal) => {
-            eprintln!("{}: {refusal}\n{}", run.name, run.usage);
+        Err(rejection) => {
+            eprintln!("{}: {rejection}\n{}", run.name, run.usage);
             Ok(ExitCode::from(2))
         }
     }

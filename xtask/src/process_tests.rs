@@ -85,11 +85,11 @@ mod tests {
         assert_eq!(chosen("lost").unwrap(), ["cluster::drill::a_disk_is_lost"]);
         // The module's name is part of every test name, and must not match.
         for wrong in ["a_disk_is_losst", "drill", "cluster::drill::disks_fill_up"] {
-            let refusal = chosen(wrong).unwrap_err().to_string();
+            let rejection = chosen(wrong).unwrap_err().to_string();
             let expected = format!(
                 "no test matches {wrong:?}; available tests:\n  a_disk_is_lost\n  disks_fill_up"
             );
-            assert_eq!(refusal, expected);
+            assert_eq!(rejection, expected);
         }
         assert!(named(&[], module, "").is_err(), "an empty selection is an error");
     }

@@ -29,17 +29,17 @@ fn set_up(programs: &[&str]) -> (bool, String) {
 
 #[test]
 fn setup_lists_all_missing_tools_at_once() {
-    let (is_content, said) = set_up(&["cargo"]);
-    assert!(!is_content && said.contains("apt-get install protobuf-compiler g++ make"), "{said}");
-    let (is_content, said) = set_up(&["cargo", "protoc", "clang++"]);
-    assert!(!is_content && said.contains("apt-get install make\n"), "{said}");
+    let (is_content, output) = set_up(&["cargo"]);
+    assert!(!is_content && output.contains("apt-get install protobuf-compiler g++ make"), "{output}");
+    let (is_content, output) = set_up(&["cargo", "protoc", "clang++"]);
+    assert!(!is_content && output.contains("apt-get install make\n"), "{output}");
 }
 
 #[test]
 fn setup_with_all_tools_explains_first_build() {
-    let (is_content, said) = set_up(&["cargo", "protoc", "g++", "make"]);
-    assert!(is_content && said.contains("compiles RocksDB"), "{said}");
-    assert!(said.contains("half the time with clang"), "{said}");
-    let (is_content, said) = set_up(&["cargo", "protoc", "clang++", "make"]);
-    assert!(is_content && !said.contains("half the time"), "{said}");
+    let (is_content, output) = set_up(&["cargo", "protoc", "g++", "make"]);
+    assert!(is_content && output.contains("compiles RocksDB"), "{output}");
+    assert!(output.contains("half the time with clang"), "{output}");
+    let (is_content, output) = set_up(&["cargo", "protoc", "clang++", "make"]);
+    assert!(is_content && !output.contains("half the time"), "{output}");
 }

@@ -78,21 +78,21 @@ fn measure(keys: u64, report: &mut Report) {
     let lists = tree.prove_lists(&mut draw, LIST_ITEMS, PROOFS / 10);
     report.proofs(&format!("list of {LIST_ITEMS}"), keys, &lists);
     let pages = tree.page_bytes();
-    let (allocated, said) = tree.limit(BUDGET_BYTES);
+    let (allocated, output) = tree.limit(BUDGET_BYTES);
     report.note(format!(
-        "{keys} keys, all in memory: {said} bytes by the tree's own count, {allocated} by the \
+        "{keys} keys, all in memory: {output} bytes by the tree's own count, {allocated} by the \
          allocator's; {pages} bytes of pages"
     ));
-    if said <= BUDGET_BYTES {
+    if output <= BUDGET_BYTES {
         return;
     }
     // Fill the budget before measuring.
     tree.update(&mut draw, 100, 60_000, FlushPolicy::Behind);
     measure_updates("64 MiB", keys, &mut tree, &mut draw, report);
     report.proofs("key, 64 MiB", keys, &tree.prove_keys(&mut draw, PROOFS));
-    let (allocated, said) = tree.limit(BUDGET_BYTES);
+    let (allocated, output) = tree.limit(BUDGET_BYTES);
     report.note(format!(
-        "{keys} keys within 64 MiB: {said} bytes by the tree's own count, {allocated} by the \
+        "{keys} keys within 64 MiB: {output} bytes by the tree's own count, {allocated} by the \
          allocator's"
     ));
 }

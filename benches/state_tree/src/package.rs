@@ -18,7 +18,7 @@ use ledger_types::{Digest, NodeId, StateKey, VaultRef};
 
 use crate::cost::{timed, us_each};
 use crate::rows::Rows;
-use crate::table::say;
+use crate::table::emit;
 use crate::workload::{Draw, key};
 
 /// Target for the maximum size of a proof without a consistency proof.
@@ -221,12 +221,12 @@ impl Chain {
         let at = ReadHeight::Latest { min_height: 0 };
         let request = ReadRequest { origin: &origin(), at, keys: &[key] };
         let mut spent = Duration::ZERO;
-        let answer = timed(&mut spent, || {
+        let reply = timed(&mut spent, || {
             let read = VerifiedRead::decode(bytes).expect("the response decodes");
             read.verify(&request, &trust, known.as_ref()).expect("the response verifies")
         });
         let is_there = (1..self.blocks()).contains(&number);
-        let is_present = matches!(answer.values[0], VerifiedValue::Present { .. });
+        let is_present = matches!(reply.values[0], VerifiedValue::Present { .. });
         assert_eq!(is_present, is_there, "key {number}");
         spent
     }
@@ -292,9 +292,9 @@ fn bundle(keys: &[NodeKey]) -> TrustBundle {
 /// Prints the sizes of proofs in a chain of `blocks` blocks and keys.
 pub(crate) fn measure(blocks: u64) {
     let mut chain = Chain::grown(blocks);
-    say(&format!("\n{blocks} blocks, {blocks} keys, {SAMPLES} packages a row\n"));
-    say("| package | cosignatures | median | largest |");
-    say("| --- | --- | --- | --- |");
+    emit(&format!("\n{blocks} blocks, {blocks} keys, {SAMPLES} packages a row\n"));
+    emit("| package | cosignatures | median | largest |");
+    emit("| --- | --- | --- | --- |");
     let majority = usize::from(VOTERS / 2 + 1);
     let first = |_: &mut Draw| KnownSize::Nothing;
     let present = row(&mut chain, "present key, first read", majority, true, first);
@@ -310,8 +310,8 @@ pub(crate) fn measure(blocks: u64) {
     let any = |draw: &mut Draw| KnownSize::Size(1 + draw.one());
     let grown = row(&mut chain, "present key, any size known", majority, true, any);
     row(&mut chain, "present key, any size known, all voters", all, true, any);
-    say("\n| part | present: median, largest | absent | any size known |");
-    say("| --- | --- | --- | --- |");
+    emit("\n| part | present: median, largest | absent | any size known |");
+    emit("| --- | --- | --- | --- |");
     let parts: [(&str, Part); 8] = [
         ("note", |sizes| sizes.note),
         ("header", |sizes| sizes.header),
@@ -327,10 +327,10 @@ pub(crate) fn measure(blocks: u64) {
             let (median, largest) = spread(sizes, part);
             format!("{median}, {largest}")
         };
-        say(&format!("| {name} | {} | {} | {} |", cell(&present), cell(&absent), cell(&grown)));
+        emit(&format!("| {name} | {} | {} | {} |", cell(&present), cell(&absent), cell(&grown)));
     }
-    say("\n| reading and checking a package | CPU us, median | largest |");
-    say("| --- | --- | --- |");
+    emit("\n| reading and checking a package | CPU us, median | largest |");
+    emit("| --- | --- | --- |");
     let notes = Notes::default();
     for (name, knows, memory) in [
         ("first read: a note that was never seen", KnownSize::Nothing, None),
@@ -342,7 +342,7 @@ pub(crate) fn measure(blocks: u64) {
         ),
     ] {
         let (median, largest) = check_times(&mut chain, majority, knows, memory);
-        say(&format!("| {name} | {median:.1} | {largest:.1} |"));
+        emit(&format!("| {name} | {median:.1} | {largest:.1} |"));
     }
 }
 
@@ -404,7 +404,7 @@ fn row(
     }
     let (median, largest) = spread(&found, |sizes| sizes.total);
     let over = if largest > PACKAGE_BYTES_MAX { " (over the aim)" } else { "" };
-    say(&format!("| {name} | {cosigners} | {median} | {largest}{over} |"));
+    emit(&format!("| {name} | {cosigners} | {median} | {largest}{over} |"));
     found
 }
 

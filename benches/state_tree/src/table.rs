@@ -49,7 +49,7 @@ impl Report {
             cost.written_bytes / cost.keys.max(1),
             cost.held_bytes_max as f64 / 1048576.0,
         );
-        say(&row);
+        emit(&row);
         self.updates.push(row);
     }
 
@@ -60,30 +60,30 @@ impl Report {
             us_each(cost.verify, cost.count),
             cost.bytes / cost.count.max(1),
         );
-        say(&row);
+        emit(&row);
         self.proofs.push(row);
     }
 
     pub(crate) fn note(&mut self, note: String) {
-        say(&note);
+        emit(&note);
         self.notes.push(note);
     }
 
     pub(crate) fn print(&self) {
-        say(
+        emit(
             "\n| memory and writes | keys | batch | CPU us per key | of it update | flush | evict | bytes written per key | most held MiB |",
         );
-        say("| --- | --- | --- | --- | --- | --- | --- | --- | --- |");
-        self.updates.iter().for_each(|row| say(row));
-        say("\n| proof | keys | make, CPU us | verify, CPU us | bytes |");
-        say("| --- | --- | --- | --- | --- |");
-        self.proofs.iter().for_each(|row| say(row));
-        say("");
-        self.notes.iter().for_each(|row| say(row));
+        emit("| --- | --- | --- | --- | --- | --- | --- | --- | --- |");
+        self.updates.iter().for_each(|row| emit(row));
+        emit("\n| proof | keys | make, CPU us | verify, CPU us | bytes |");
+        emit("| --- | --- | --- | --- | --- |");
+        self.proofs.iter().for_each(|row| emit(row));
+        emit("");
+        self.notes.iter().for_each(|row| emit(row));
     }
 }
 
 #[expect(clippy::print_stdout, reason = "a measurement prints its table")]
-pub(crate) fn say(line: &str) {
+pub(crate) fn emit(line: &str) {
     println!("{line}");
 }

@@ -62,11 +62,11 @@ impl LedgerTree {
     /// freed, and how many the tree had reported.
     pub(crate) fn limit(&mut self, budget_bytes: usize) -> (usize, usize) {
         self.flush(&mut Updates::default());
-        let said = self.tree.memory_bytes();
+        let output = self.tree.memory_bytes();
         let before = crate::ALLOCATOR.current_usage();
         self.tree = StateTree::open(&self.anchor);
         self.budget_bytes = budget_bytes;
-        (before - crate::ALLOCATOR.current_usage(), said)
+        (before - crate::ALLOCATOR.current_usage(), output)
     }
 
     pub(crate) fn page_bytes(&self) -> usize {

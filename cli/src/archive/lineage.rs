@@ -59,10 +59,10 @@ impl<'a> Lineage<'a> {
 /// True if every signing quorum of `bundle` contains a signing quorum of `trusted`.
 fn convinces(bundle: &TrustBundle, trusted: &TrustBundle) -> bool {
     let is_known = |key: [u8; 32]| trusted.voters.iter().any(|other| other.public_key == key);
-    let strangers = bundle.voters.iter().filter(|voter| !is_known(voter.public_key)).count();
+    let outsiders = bundle.voters.iter().filter(|voter| !is_known(voter.public_key)).count();
     trusted.domain == bundle.domain
         && bundle.required(bundle.voters.len())
-            >= strangers + trusted.required(trusted.voters.len())
+            >= outsiders + trusted.required(trusted.voters.len())
 }
 
 #[cfg(test)]
@@ -121,8 +121,8 @@ mod tests {
         let mut accepted = 0;
         for vector in &vectors {
             let trusted = TrustBundle::decode(&bytes(&vector["bundle"])).unwrap();
-            let is_sound = vector["expect"] != "refused";
-            let next = match is_sound {
+            let is_intact = vector["expect"] != "refused";
+            let next = match is_intact {
                 true => TrustBundle::decode(&bytes(&vector["expect"])).unwrap(),
                 false => TrustBundle { sequence: 2, voters: Vec::new(), ..trusted.clone() },
             };
@@ -130,8 +130,8 @@ mod tests {
             lineage.take("bundle-link/3", &bytes(&vector["link"]));
             assert!(!lineage.is_proved(), "the link is not the next in sequence");
             lineage.take(&bundle_link_key(2), &bytes(&vector["link"]));
-            assert_eq!(lineage.is_proved(), is_sound, "{}", vector["name"]);
-            accepted += u32::from(is_sound);
+            assert_eq!(lineage.is_proved(), is_intact, "{}", vector["name"]);
+            accepted += u32::from(is_intact);
         }
         assert!(accepted > 0);
     }

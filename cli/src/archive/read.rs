@@ -42,7 +42,7 @@ pub(crate) enum Fault {
     Foreign(String),
     /// An entry is missing or was modified.
     #[error("snapshot is corrupt: {0}")]
-    Damaged(String),
+    Corrupt(String),
     /// A proof failed verification.
     #[error("failed to verify {what}: {source}")]
     Unproved {
@@ -68,13 +68,13 @@ impl Fault {
             io::ErrorKind::InvalidData
             | io::ErrorKind::InvalidInput
             | io::ErrorKind::UnexpectedEof
-            | io::ErrorKind::Other => Fault::Damaged(error.to_string()),
+            | io::ErrorKind::Other => Fault::Corrupt(error.to_string()),
             _ => Fault::File(error),
         }
     }
 
     fn decode(what: &str, error: &DecodeError) -> Fault {
-        Fault::Damaged(format!("{what}: {error}"))
+        Fault::Corrupt(format!("{what}: {error}"))
     }
 }
 
@@ -124,7 +124,7 @@ pub(crate) fn read(
     let mut file = decoder.into_inner();
     let is_at_end = file.fill_buf().map_err(Fault::File)?.is_empty();
     if rest != [0; TAR_BLOCK_BYTES] || !is_at_end {
-        return Err(Fault::Damaged("trailing data after the end of the archive".to_owned()));
+        return Err(Fault::Corrupt("trailing data after the end of the archive".to_owned()));
     }
     Ok(snapshot)
 }
@@ -141,14 +141,14 @@ impl<R: Read> Files<'_, R> {
         if let Some(peeked) = self.peeked.take() {
             return Ok(peeked);
         }
-        let ended = || Fault::Damaged("unexpected end of archive".to_owned());
+        let ended = || Fault::Corrupt("unexpected end of archive".to_owned());
         let mut entry = self.entries.next().ok_or_else(ended)?.map_err(Fault::of_read)?;
         let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
         let size = entry.size();
         let is_ours =
             header(&name, size).is_ok_and(|ours| ours.as_bytes() == entry.header().as_bytes());
         if !is_ours || size > FILE_BYTES_MAX {
-            return Err(Fault::Damaged(format!("invalid header or size of entry {name:?}")));
+            return Err(Fault::Corrupt(format!("invalid header or size of entry {name:?}")));
         }
         let mut bytes = Vec::new();
         entry.read_to_end(&mut bytes).map_err(Fault::of_read)?;
@@ -158,7 +158,7 @@ impl<R: Read> Files<'_, R> {
     fn expect(&mut self, name: &str) -> Result<Vec<u8>, Fault> {
         match self.next()? {
             (found, bytes) if found == name => Ok(bytes),
-            (found, _) => Err(Fault::Damaged(format!("expected entry {name:?}, found {found:?}"))),
+            (found, _) => Err(Fault::Corrupt(format!("expected entry {name:?}, found {found:?}"))),
         }
     }
 
@@ -194,7 +194,7 @@ impl<R: Read> Files<'_, R> {
             }
             let vault = vault_of(&name);
             if vault.is_some() && last >= vault {
-                return Err(Fault::Damaged(format!("entry {name:?} is out of order")));
+                return Err(Fault::Corrupt(format!("entry {name:?} is out of order")));
             }
             last = vault;
             self.peeked = Some((name, bytes));
@@ -215,7 +215,7 @@ impl<R: Read> Files<'_, R> {
             }
         };
         if vaults.is_empty() {
-            return Err(Fault::Damaged("the _system vault is missing".to_owned()));
+            return Err(Fault::Corrupt("the _system vault is missing".to_owned()));
         }
         let manifest = Manifest {
             created_at: head.created_at,
@@ -226,10 +226,10 @@ impl<R: Read> Files<'_, R> {
             vaults,
         };
         if json(&manifest) != written {
-            return Err(Fault::Damaged("the manifest does not match the content".to_owned()));
+            return Err(Fault::Corrupt("the manifest does not match the content".to_owned()));
         }
         if self.entries.next().is_some() {
-            return Err(Fault::Damaged("unexpected entry after the manifest".to_owned()));
+            return Err(Fault::Corrupt("unexpected entry after the manifest".to_owned()));
         }
         Ok(Snapshot { manifest, bundle, largest_blocks, last_headers })
     }
@@ -243,7 +243,7 @@ impl<R: Read> Files<'_, R> {
     ) -> Result<Option<VaultSummary>, Fault> {
         let (name, bytes) = self.next()?;
         let vault =
-            vault_of(&name).ok_or_else(|| Fault::Damaged(format!("unexpected entry {name:?}")))?;
+            vault_of(&name).ok_or_else(|| Fault::Corrupt(format!("unexpected entry {name:?}")))?;
         let mut proofs = Vec::new();
         let place = match name.ends_with("/place.proof") {
             true => {
@@ -256,7 +256,7 @@ impl<R: Read> Files<'_, R> {
                 VaultMetadata { log_epoch, ..VaultMetadata::default() }
             }
             false => {
-                return Err(Fault::Damaged(format!("place.proof of vault {vault} is missing")));
+                return Err(Fault::Corrupt(format!("place.proof of vault {vault} is missing")));
             }
         };
         let tip = format!("{}/tip.proof", folder(vault));
@@ -264,7 +264,7 @@ impl<R: Read> Files<'_, R> {
         proofs.push(sha256(&proof));
         let signed = tip_values(&proof, bundle, vault, &tip)?.proved.block.checkpoint;
         let text_hash = checkpoint_hash(&signed)
-            .ok_or_else(|| Fault::Damaged(format!("{tip}: the checkpoint is missing")))?;
+            .ok_or_else(|| Fault::Corrupt(format!("{tip}: the checkpoint is missing")))?;
         take(Part::Vault(place.clone()))?;
         let (mut chain, mut chunks, mut largest) = (Chain::new(vault, signed), Vec::new(), 0);
         while chain.size() < chain.signed_size() {
@@ -275,12 +275,12 @@ impl<R: Read> Files<'_, R> {
             }
             self.peeked = Some(next);
             let bytes = self.expect(&chunk_name(vault, first))?;
-            let blocks = blocks(&bytes, &mut chain).map_err(Fault::Damaged)?;
+            let blocks = blocks(&bytes, &mut chain).map_err(Fault::Corrupt)?;
             largest = blocks.iter().map(|(bytes, _)| bytes.len()).fold(largest, usize::max);
             chunks.push(chunk_summary(blocks.len() as u64, &bytes));
             take(Part::Blocks(blocks))?;
         }
-        let summary = summary(place, &chain, proofs, chunks).map_err(Fault::Damaged)?;
+        let summary = summary(place, &chain, proofs, chunks).map_err(Fault::Corrupt)?;
         largest_blocks.insert(vault, largest);
         take(Part::End(summary.clone(), text_hash))?;
         Ok(Some(summary))
@@ -320,7 +320,7 @@ fn tip_values(
     let values = verified.map_err(unproved)?.into_values();
     let values = values.filter(|values| values.vault == vault && values.at_height.is_none());
     values
-        .ok_or_else(|| Fault::Damaged(format!("{name} is not a proof of the vault's latest state")))
+        .ok_or_else(|| Fault::Corrupt(format!("{name} is not a proof of the vault's latest state")))
 }
 
 /// Like `tip_values`, for a proof of exactly these `_system` entities.
@@ -334,7 +334,7 @@ fn proved(
     let keys: Vec<StateKey> = keys.iter().map(|key| StateKey::entity(key)).collect();
     match values.keys == keys {
         true => Ok(values.proved.values),
-        false => Err(Fault::Damaged(format!("{name} covers the wrong keys"))),
+        false => Err(Fault::Corrupt(format!("{name} covers the wrong keys"))),
     }
 }
 
@@ -343,7 +343,7 @@ fn entity<E: SystemEntity>(values: &[VerifiedValue], place: usize, name: &str) -
         Some(VerifiedValue::Present { value, .. }) => {
             E::decode(value).map_err(|error| Fault::decode(name, &error))
         }
-        _ => Err(Fault::Damaged(format!("{name} shows that a required entity is absent"))),
+        _ => Err(Fault::Corrupt(format!("{name} shows that a required entity is absent"))),
     }
 }
 

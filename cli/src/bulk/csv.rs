@@ -296,8 +296,8 @@ mod tests {
             (&[heading, "\"doc:1\"x,viewer,user:a"], "resource: has text after"),
             (&[heading, "doc:1,view\"er,user:a"], "relation: has a quote"),
         ] {
-            let said = rows(lines).unwrap_err();
-            assert!(said.contains(words), "{lines:?}: {said}");
+            let output = rows(lines).unwrap_err();
+            assert!(output.contains(words), "{lines:?}: {output}");
         }
     }
 
@@ -318,7 +318,7 @@ mod tests {
             assert_eq!(rows(&lines), Ok(vec![parts.map(str::to_owned)]));
         }
         let [resource, relation, subject] = ["a\nb", "r", "s"].map(str::to_owned);
-        let refused = write(&mut Vec::new(), &Relationship { resource, relation, subject });
-        assert!(matches!(refused, Err(WriteFault::LineEnd("resource"))));
+        let rejected = write(&mut Vec::new(), &Relationship { resource, relation, subject });
+        assert!(matches!(rejected, Err(WriteFault::LineEnd("resource"))));
     }
 }

@@ -112,20 +112,20 @@ pub(crate) async fn run(options: &AuditOptions, global: &GlobalOptions) -> Resul
 /// Maps a failed namespace lookup to the audit's exit code.
 fn lookup_failure(error: ClientError) -> Failure {
     match AuditOutcome::of_error(&error) {
-        AuditOutcome::Tampered => Failure::refused(error),
+        AuditOutcome::Tampered => Failure::rejected(error),
         _ => Failure::unavailable(Failure::from(error).message()),
     }
 }
 
 /// Maps the audit's outcome to an exit code.
 fn ended(audit: &Audit) -> Result<(), Failure> {
-    let first_blocker = || audit.obstacles().first().map_or(String::new(), ToString::to_string);
+    let first_blocker = || audit.blockers().first().map_or(String::new(), ToString::to_string);
     match audit.outcome() {
         AuditOutcome::Verified => Ok(()),
         AuditOutcome::Tampered => {
             let count = audit.findings().len();
             let first = audit.findings().first().map_or(String::new(), |one| one.kind.to_string());
-            Err(Failure::refused(format!("{count} findings; first finding: {first}")))
+            Err(Failure::rejected(format!("{count} findings; first finding: {first}")))
         }
         AuditOutcome::Unavailable => Err(Failure::unavailable(first_blocker())),
         AuditOutcome::Incomplete => Err(Failure::incomplete(first_blocker())),
@@ -205,8 +205,8 @@ impl ReportLog {
 
     fn compared(&mut self, audit: &mut Audit) {
         self.findings(audit);
-        for obstacle in audit.obstacles() {
-            Event::Unavailable { blocker: Blocker::of(obstacle) }.print();
+        for reason in audit.blockers() {
+            Event::Unavailable { blocker: Blocker::of(reason) }.print();
         }
         let blocks = audit.replayed().blocks;
         Event::Compared {

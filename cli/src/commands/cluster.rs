@@ -72,9 +72,9 @@ async fn info(_: &NoOptions, global: &GlobalOptions) -> Result<(), Failure> {
 
 /// False if some node does not support a higher feature level, in which case raising it is a no-op. A node that timed
 /// out here may still respond when the level is raised.
-fn can_raise_feature_level(answers: &[NodeStatusResult]) -> bool {
+fn can_raise_feature_level(replies: &[NodeStatusResult]) -> bool {
     let can = |node: &v1::NodeSummary| node.known_feature_level > node.feature_level;
-    answers.iter().all(|answer| answer.node().is_none_or(can))
+    replies.iter().all(|reply| reply.node().is_none_or(can))
 }
 
 #[derive(Serialize)]

@@ -49,13 +49,13 @@ async fn wait_healthy(
     // Draws nothing unless standard error is a terminal.
     let progress = ProgressBar::new_spinner();
     loop {
-        let answer = ClusterStatus::query(global).await.map(|(_, status)| status);
-        let is_healthy = answer.as_ref().is_ok_and(|status| status.severity == Severity::Fine);
+        let reply = ClusterStatus::query(global).await.map(|(_, status)| status);
+        let is_healthy = reply.as_ref().is_ok_and(|status| status.severity == Severity::Fine);
         if is_healthy || begun.elapsed() >= time_max {
             progress.finish_and_clear();
-            return answer;
+            return reply;
         }
-        progress.set_message(match &answer {
+        progress.set_message(match &reply {
             Ok(status) => status.summary.clone(),
             Err(failure) => failure.message().to_owned(),
         });
@@ -105,11 +105,11 @@ fn problem_row(shard: &Shard) -> Option<Vec<String>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::example::answers;
+    use crate::example::replies;
 
     #[test]
     fn node_row_shows_disk_usage_and_unreachable_node() {
-        let mut responses = answers(3, &[3], &[&[1, 2, 3]]);
+        let mut responses = replies(3, &[3], &[&[1, 2, 3]]);
         let node = responses[0].status.as_mut().unwrap().node.as_mut().unwrap();
         (node.disk_size_bytes, node.disk_free_bytes) = (50 << 30, 44 << 30);
         let rows: Vec<Vec<String>> =

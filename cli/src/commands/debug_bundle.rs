@@ -55,45 +55,45 @@ pub(crate) async fn run(
     options: &DebugBundleOptions,
     global: &GlobalOptions,
 ) -> Result<(), Failure> {
-    let (client, answers) = survey::query_all_nodes(global).await?;
+    let (client, replies) = survey::query_all_nodes(global).await?;
     let client = client.with_deadline(global.deadline);
-    let status = ClusterStatus::of(&answers);
-    let progress = ProgressBar::new(answers.len() as u64);
+    let status = ClusterStatus::of(&replies);
+    let progress = ProgressBar::new(replies.len() as u64);
     let cluster = format!("{}\n", json::pretty(&status));
     let mut files: Files = vec![("cluster.json".to_owned(), cluster.into_bytes())];
-    for answer in &answers {
-        files.extend(files_of(&client, answer, &status).await);
+    for reply in &replies {
+        files.extend(files_of(&client, reply, &status).await);
         progress.inc(1);
     }
     progress.finish_and_clear();
     let out = Output::create(&options.file, options.overwrite.if_exists());
     let bytes = out.and_then(|out| write(out, &files));
     let bytes = bytes.map_err(|error| Failure::file(&options.file, &error))?;
-    let reached = answers.iter().filter(|answer| answer.status.is_ok()).count();
+    let reached = replies.iter().filter(|reply| reply.status.is_ok()).count();
     let path = options.file.display().to_string();
-    let json = BundleReport { file: path.clone(), bytes, nodes: answers.len(), reached };
+    let json = BundleReport { file: path.clone(), bytes, nodes: replies.len(), reached };
     let size = output::bytes_text(bytes);
-    let nodes = format!("{reached} of {}", counted(answers.len() as u64, "node"));
+    let nodes = format!("{reached} of {}", counted(replies.len() as u64, "node"));
     output::facts(global.format(), &[("file", path), ("size", size), ("nodes", nodes)], &json);
     Ok(())
 }
 
 /// Collects the files of one node. A file that cannot be fetched is replaced by the error.
-async fn files_of(client: &Client, answer: &NodeStatusResult, status: &ClusterStatus) -> Files {
-    let name = answer.node().map_or(answer.address.as_str(), |node| &node.name);
+async fn files_of(client: &Client, reply: &NodeStatusResult, status: &ClusterStatus) -> Files {
+    let name = reply.node().map_or(reply.address.as_str(), |node| &node.name);
     // Addresses contain a colon; node names are already safe in paths.
     let path = |file: &str| format!("nodes/{}/{file}", name.replace([':', '/'], "_"));
-    if let Err(error) = &answer.status {
+    if let Err(error) = &reply.status {
         return vec![(
             path("unreachable.txt"),
-            format!("{}: {error}\n", answer.address).into_bytes(),
+            format!("{}: {error}\n", reply.address).into_bytes(),
         )];
     }
     let replicas = status.replicas.iter().filter(|replica| replica.node == name).collect();
     let status =
         format!("{}\n", json::pretty(&NodeStatus { node: status.node(name).ok(), replicas }));
     let mut files = vec![(path("status.json"), status.into_bytes())];
-    match client.diagnostics_of(&answer.address).await {
+    match client.diagnostics_of(&reply.address).await {
         Ok(found) => {
             let settings = found.settings.iter().map(|setting| {
                 format!("{}={}  # {}\n", setting.name, setting.value, setting.origin)
@@ -105,7 +105,7 @@ async fn files_of(client: &Client, answer: &NodeStatusResult, status: &ClusterSt
     }
     let mut request = node_logs::request(Duration::MAX, LevelChoice::Trace, "");
     let mut lines = Vec::new();
-    let read = node_logs::read_on(client, &answer.address, &mut request, &mut lines).await;
+    let read = node_logs::read_on(client, &reply.address, &mut request, &mut lines).await;
     let text: String = lines.iter().map(|line| format!("{}\n", line.text)).collect();
     files.push((path("log.txt"), text.into_bytes()));
     if let Err(error) = read {

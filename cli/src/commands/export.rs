@@ -205,8 +205,8 @@ async fn transfer(
     };
     let mut last_reported: Option<Instant> = None;
     while let Some(chunk) = export.next().await? {
-        let refused = |fault: WriteFault| Failure::failed(format!("{}: {fault}", path.display()));
-        let lines = lines(format, &chunk).map_err(refused)?;
+        let rejected = |fault: WriteFault| Failure::failed(format!("{}: {fault}", path.display()));
+        let lines = lines(format, &chunk).map_err(rejected)?;
         out.write(&lines).map_err(failed)?;
         done.height = Some(chunk.height);
         done.entities += chunk.entities.len() as u64;

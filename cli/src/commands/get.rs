@@ -60,12 +60,12 @@ pub(crate) async fn run(options: &GetOptions, global: &GlobalOptions) -> Result<
     let consistency = session::consistency(options.linearizable);
     let min_height = options.min_height.unwrap_or(0);
     let wanted = VerifiedOptions { consistency, min_height, at_height: options.at_height };
-    let answer = session.client.verified_get(session.vault, &keys, wanted).await?;
+    let reply = session.client.verified_get(session.vault, &keys, wanted).await?;
     if let Some(path) = &options.save_proof {
-        verified::save_proof(&answer.saved_proof(), path)?;
+        verified::save_proof(&reply.saved_proof(), path)?;
     }
     let (vault, at_height) = (session.vault, options.at_height);
-    let checked = VerifiedValues { vault, keys, at_height, proved: answer.proved };
+    let checked = VerifiedValues { vault, keys, at_height, proved: reply.proved };
     verified::values::show(global.format(), &checked, &session.context().await?);
     Ok(())
 }
@@ -108,15 +108,15 @@ async fn unverified(
         output::line(global.format(), &[&*name, state, "unverified"], &json);
     }
     for key in &options.keys {
-        let answer = client.read(vault, key, consistency).await?;
-        let value = answer.value.as_deref();
+        let reply = client.read(vault, key, consistency).await?;
+        let value = reply.value.as_deref();
         let text = value.map_or("absent".into(), output::value_text);
         let state = if value.is_some() { "present" } else { "absent" };
         let json = UnverifiedEntity {
             key,
             state,
             value: value.map(EntityValue::of),
-            height: answer.height,
+            height: reply.height,
         };
         output::line(global.format(), &[key.as_str(), &*text, "unverified"], &json);
     }

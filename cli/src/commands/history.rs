@@ -172,7 +172,7 @@ async fn find_removal(
         let problem = format!(
             "a node reported that block {height} removed the key, but the proofs contradict it"
         );
-        return Err(Failure::refused(problem));
+        return Err(Failure::rejected(problem));
     }
     Ok(Removal::Proved { header: Box::new(after.block.header), before: Box::new(before) })
 }

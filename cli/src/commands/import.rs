@@ -246,7 +246,7 @@ fn check_manifest(file: &Path, input: &Replay) -> Result<(), Failure> {
         manifest.and_then(|found| found.map_or(Ok(()), |one| one.compare(input.measure())));
     checked.map_err(|fault| match fault {
         VaultSnapshotFault::File(error) => Failure::file(file, &error),
-        fault => Failure::refused(format!("{}: {fault}", file.display())),
+        fault => Failure::rejected(format!("{}: {fault}", file.display())),
     })
 }
 

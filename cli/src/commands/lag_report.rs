@@ -26,7 +26,7 @@ struct Member {
     /// Replication lag in log entries; `None` if unknown.
     behind: Option<u64>,
     /// Seconds since the last contact with its leader, or with any node.
-    silent_seconds: Option<u64>,
+    last_contact_seconds: Option<u64>,
     activity: String,
 }
 
@@ -76,7 +76,7 @@ fn member(shard: &Shard, node: &Node, replicas: &[Replica]) -> Member {
         leader: shard.leader.clone(),
         node: node.name.clone(),
         behind: progress.map(|follower| follower.lag_entries).or(estimate),
-        silent_seconds: if is_in_contact { Some(0) } else { node.silent_ms.map(|ms| ms / 1_000) },
+        last_contact_seconds: if is_in_contact { Some(0) } else { node.last_contact_ms.map(|ms| ms / 1_000) },
         activity: activity(own, progress),
     }
 }
@@ -99,7 +99,7 @@ fn row(member: &Member) -> Vec<String> {
         member.leader.clone().unwrap_or_else(|| "-".to_owned()),
         member.node.clone(),
         member.behind.map_or_else(|| "?".to_owned(), |entries| entries.to_string()),
-        match member.silent_seconds {
+        match member.last_contact_seconds {
             None => "?".to_owned(),
             Some(0) => "now".to_owned(),
             Some(seconds) => format!("{seconds} s ago"),
@@ -113,11 +113,11 @@ mod tests {
     use ledger_proto::v1;
 
     use super::*;
-    use crate::example::answers;
+    use crate::example::replies;
 
     #[test]
     fn members_on_unreachable_nodes_use_leader_progress() {
-        let mut all = answers(3, &[3], &[&[1, 2, 3], &[1, 2, 3]]);
+        let mut all = replies(3, &[3], &[&[1, 2, 3], &[1, 2, 3]]);
         let status = all[0].status.as_mut().unwrap();
         status.groups[1].last_index = 100;
         let member = |node_id, lag_entries, is_active| v1::MemberStatus {

@@ -14,7 +14,7 @@ use crate::move_plan::show_plan;
 use crate::output::{self, Format, bytes_text};
 use crate::polling::{FAILURES_MAX, POLL_INTERVAL};
 use crate::status::{ClusterStatus, Node, ReplicaCopy};
-use crate::survey::{self, Answered};
+use crate::survey::{self, Replied};
 use crate::{confirm, names, session, stdio};
 
 const COLUMNS: &[&str] =
@@ -41,17 +41,17 @@ commands! {
 }
 
 async fn list(_: &NoOptions, global: &GlobalOptions) -> Result<(), Failure> {
-    let question = |client: Client| async move { client.list_nodes(false).await };
-    match Box::pin(survey::ask_leader(global, question)).await? {
-        Answered::Leader(listed) => {
+    let probe = |client: Client| async move { client.list_nodes(false).await };
+    match Box::pin(survey::query_leader(global, probe)).await? {
+        Replied::Leader(listed) => {
             let nodes: Vec<Node> = listed.nodes.iter().map(Node::of_listed).collect();
-            show(global.format(), &nodes, &listed.obstacles);
+            show(global.format(), &nodes, &listed.blockers);
             if global.format() == Format::Table {
-                listed.obstacles.iter().for_each(|one| stdio::line(&[format!("blocked: {one}")]));
+                listed.blockers.iter().for_each(|one| stdio::line(&[format!("blocked: {one}")]));
             }
             Ok(())
         }
-        Answered::Others(error, responses) => {
+        Replied::Others(error, responses) => {
             let status = ClusterStatus::of(&responses);
             show(global.format(), &status.nodes, &[status.fallback_warning(&error)]);
             status.exit_after_fallback(&error)
@@ -83,7 +83,7 @@ fn row(node: &Node) -> Vec<String> {
         node.leaders.to_string(),
         disk.unwrap_or_default(),
         writes.unwrap_or_else(|| "?".to_owned()),
-        node.silent_ms.map_or_else(|| "not yet".to_owned(), |ms| format!("{} s ago", ms / 1_000)),
+        node.last_contact_ms.map_or_else(|| "not yet".to_owned(), |ms| format!("{} s ago", ms / 1_000)),
     ]
 }
 
@@ -155,8 +155,8 @@ async fn wait(
 ) -> Result<(), Failure> {
     let (mut told, mut failures) = (String::new(), 0);
     loop {
-        let answer = match client.list_nodes(false).await {
-            Ok(answer) => answer,
+        let reply = match client.list_nodes(false).await {
+            Ok(reply) => reply,
             Err(error) if failures >= FAILURES_MAX => return Err(error.into()),
             Err(_) => {
                 failures += 1;
@@ -167,7 +167,7 @@ async fn wait(
         failures = 0;
         let is_waited_for =
             |node: &&v1::OperatedNode| nodes.contains(&NodeId(node.node_id)) && !is_done(node);
-        let left: Vec<&v1::OperatedNode> = answer.nodes.iter().filter(is_waited_for).collect();
+        let left: Vec<&v1::OperatedNode> = reply.nodes.iter().filter(is_waited_for).collect();
         if left.is_empty() {
             return Ok(());
         }
@@ -177,9 +177,9 @@ async fn wait(
         let names: Vec<&str> = left.iter().map(|node| node.name.as_str()).collect();
         // Used only for progress output, so errors are ignored.
         let moving = moving_texts(&client.list_shards().await.unwrap_or_default(), &names);
-        let obstacles =
-            answer.obstacles.iter().map(|obstacle| format!("waits on a blocker: {obstacle}"));
-        let text = counts.chain(moving).chain(obstacles).collect::<Vec<_>>().join("; ");
+        let blockers =
+            reply.blockers.iter().map(|blocker| format!("waits on a blocker: {blocker}"));
+        let text = counts.chain(moving).chain(blockers).collect::<Vec<_>>().join("; ");
         if text != told && format == Format::Table {
             stdio::line(&[&text]);
         }
@@ -244,7 +244,7 @@ mod tests {
 
     #[test]
     fn row_of_fallback_shows_only_reported_values() {
-        let responses = crate::example::answers(3, &[1], &[&[1, 2, 3], &[1, 2, 3], &[2, 3]]);
+        let responses = crate::example::replies(3, &[1], &[&[1, 2, 3], &[1, 2, 3], &[2, 3]]);
         let cells = row(&ClusterStatus::of(&responses).nodes[0]);
         assert_eq!(cells.join("|"), "1|0|unreachable 35 s||2|0||?|35 s ago");
         assert_eq!(cells.len(), COLUMNS.len());
@@ -282,7 +282,7 @@ mod tests {
         assert_eq!(choose(&["0", "zone:south"]), Err(unknown.to_owned()));
         assert!(choose(&["zone:"]).is_err());
         let without = [node(1, "0", "")];
-        let refused = chosen(&without, &["zone:".to_owned()]);
-        assert!(refused.is_err_and(|text| text.contains("LEDGER_ZONE")));
+        let rejected = chosen(&without, &["zone:".to_owned()]);
+        assert!(rejected.is_err_and(|text| text.contains("LEDGER_ZONE")));
     }
 }

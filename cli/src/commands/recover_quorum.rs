@@ -45,8 +45,8 @@ pub(crate) async fn run(
     options: &RecoverQuorumOptions,
     global: &GlobalOptions,
 ) -> Result<(), Failure> {
-    let (client, answers) = survey::query_all_nodes(global).await?;
-    let status = ClusterStatus::of(&answers);
+    let (client, replies) = survey::query_all_nodes(global).await?;
+    let status = ClusterStatus::of(&replies);
     let known: Vec<(&str, NodeId)> =
         status.nodes.iter().map(|node| (node.name.as_str(), NodeId(node.id))).collect();
     let lost = options.lost.iter().map(|name| names::node(&known, name).map_err(Failure::usage));
@@ -72,14 +72,14 @@ pub(crate) async fn run(
         return Err(Failure::usage(format!("--confirm does not match the cluster ID {cluster}")));
     }
     if !has_directory {
-        recover_directory(&client, &answers, &lost, &cluster).await?;
+        recover_directory(&client, &replies, &lost, &cluster).await?;
     }
-    let addresses = answers.iter().map(|answer| answer.address.as_str());
-    let answer =
+    let addresses = replies.iter().map(|reply| reply.address.as_str());
+    let reply =
         try_local_nodes(addresses, |address| client.recover_quorum(address, &lost, &cluster));
-    let answer = answer.await?;
+    let reply = reply.await?;
     wait(&client, &lost).await?;
-    show(global.format(), &answer.shards, true);
+    show(global.format(), &reply.shards, true);
     if !has_directory {
         let advice = "the keys of _system have changed: give clients a new trust bundle from `ledger-cli trust export FILE`, and \
          new state directories";
@@ -91,14 +91,14 @@ pub(crate) async fn run(
 /// Recovers `_system` from the most up-to-date surviving replica. The nodes compare their logs themselves.
 async fn recover_directory(
     client: &Client,
-    answers: &[NodeStatusResult],
+    replies: &[NodeStatusResult],
     lost: &[NodeId],
     cluster: &str,
 ) -> Result<(), Failure> {
-    let has_replica = |answer: &&NodeStatusResult| {
-        answer.status.as_ref().is_ok_and(|status| status.system.is_some())
+    let has_replica = |reply: &&NodeStatusResult| {
+        reply.status.as_ref().is_ok_and(|status| status.system.is_some())
     };
-    let addresses = answers.iter().filter(has_replica).map(|answer| answer.address.as_str());
+    let addresses = replies.iter().filter(has_replica).map(|reply| reply.address.as_str());
     try_local_nodes(addresses, |address| client.recover_directory(address, lost, cluster)).await
 }
 
@@ -106,22 +106,22 @@ async fn recover_directory(
 /// node, or if there is no local node.
 async fn try_local_nodes<'a, T, F>(
     addresses: impl Iterator<Item = &'a str>,
-    ask: impl Fn(&'a str) -> F,
+    query: impl Fn(&'a str) -> F,
 ) -> Result<T, Failure>
 where
     F: Future<Output = Result<T, ClientError>>,
 {
-    let mut refused =
+    let mut rejected =
         Failure::failed("no local node responded: run this command on a node's machine");
     for address in addresses {
-        match ask(address).await {
-            Ok(answer) => return Ok(answer),
+        match query(address).await {
+            Ok(reply) => return Ok(reply),
             Err(ClientError::Server(error))
                 if error.metadata.get("obstacle").is_some_and(|one| one == ELSEWHERE) => {}
-            Err(error) => refused = error.into(),
+            Err(error) => rejected = error.into(),
         }
     }
-    Err(refused)
+    Err(rejected)
 }
 
 /// Waits until all recovered shards have reopened their vaults.
@@ -129,10 +129,10 @@ async fn wait(client: &Client, lost: &[NodeId]) -> Result<(), Failure> {
     let (display, mut failures) = (ProgressDisplay::without_end("reopening vaults"), 0);
     loop {
         match client.plan_quorum_recovery(lost).await {
-            Ok(answer) if answer.unfinished.is_empty() => return Ok(()),
-            Ok(answer) => {
+            Ok(reply) if reply.unfinished.is_empty() => return Ok(()),
+            Ok(reply) => {
                 failures = 0;
-                let closed = answer.unfinished.len();
+                let closed = reply.unfinished.len();
                 display.reach(0, || format!("waiting for {closed} shards to reopen"));
             }
             Err(error) if failures >= FAILURES_MAX => return Err(error.into()),
@@ -192,13 +192,13 @@ fn show(format: Format, shards: &[v1::RecoveredShard], is_done: bool) {
     if shards.is_empty() {
         return stdio::line(&["every shard has a quorum without these nodes"]);
     }
-    let said = match is_done {
+    let output = match is_done {
         true => "these shards were recovered; writes stored only on the lost nodes are gone",
         false => {
             "these shards would be recovered; writes stored only on the lost nodes would be gone"
         }
     };
-    stdio::line(&[said]);
+    stdio::line(&[output]);
     output::table(COLUMNS, shards.iter().map(row).collect());
 }
 
@@ -238,15 +238,15 @@ fn shard_report(shard: &v1::RecoveredShard) -> ShardReport<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::example::answers;
+    use crate::example::replies;
 
     #[test]
     fn survivors_are_sorted_by_longest_log() {
-        let mut answers = answers(5, &[3, 4, 5], &[&[1, 2, 3, 4, 5], &[1, 2, 3]]);
-        for (last_index, answer) in [7, 9].into_iter().zip(&mut answers) {
-            answer.status.as_mut().unwrap().groups[0].last_index = last_index;
+        let mut replies = replies(5, &[3, 4, 5], &[&[1, 2, 3, 4, 5], &[1, 2, 3]]);
+        for (last_index, reply) in [7, 9].into_iter().zip(&mut replies) {
+            reply.status.as_mut().unwrap().groups[0].last_index = last_index;
         }
-        let shards = left(&ClusterStatus::of(&answers));
+        let shards = left(&ClusterStatus::of(&replies));
         assert_eq!(shards.len(), 1, "shard 1 has a majority");
         let cells = row(&shards[0]);
         assert_eq!(cells, ["0", "3", "node 1", "9", "?", "node 0 (7)"]);

@@ -36,7 +36,7 @@ pub(crate) struct RecoverVaultOptions {
 
 /// Repair outcome of one replica.
 struct Outcome {
-    answer: v1::RecoverVaultResponse,
+    reply: v1::RecoverVaultResponse,
     /// True if the replica was quarantined.
     had_diverged: bool,
 }
@@ -70,10 +70,10 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     let (client, status) = ClusterStatus::query(global).await?;
     let vault = vault_lookup::resolve(&options.vault, &client, &status).await?;
-    let (asked, silent): (Vec<&Node>, Vec<&Node>) =
+    let (requested, silent): (Vec<&Node>, Vec<&Node>) =
         status.select(options.node.as_deref())?.into_iter().partition(|node| node.is_reachable());
     let (mut outcomes, mut failures) = (Vec::new(), Vec::new());
-    for node in asked {
+    for node in requested {
         match recover(&client, &node.address, vault, options).await {
             Ok(outcome) => outcomes.push((node.name.as_str(), outcome)),
             // Continue with the remaining nodes.
@@ -97,7 +97,7 @@ pub(crate) async fn run(
         }),
         Format::Table => {
             let lines =
-                outcomes.iter().map(|(node, outcome)| format!("node {node}: {}", say(outcome)));
+                outcomes.iter().map(|(node, outcome)| format!("node {node}: {}", emit(outcome)));
             lines.for_each(|line| stdio::line(&[line]));
             for (node, failure) in &failures {
                 stdio::line(&[format!("node {node}: {}; rerun this command", failure.message())]);
@@ -110,7 +110,7 @@ pub(crate) async fn run(
     }
     let has_failed = !silent.is_empty()
         || !failures.is_empty()
-        || outcomes.iter().any(|(_, outcome)| !outcome.answer.success);
+        || outcomes.iter().any(|(_, outcome)| !outcome.reply.success);
     exit_with(if has_failed { Severity::Degraded } else { Severity::Fine })
 }
 
@@ -125,31 +125,31 @@ async fn recover(
     let progress = ProgressBar::new_spinner();
     let (mut force, mut had_diverged) = (options.force, false);
     loop {
-        let answer = client.recover_vault(address, vault, force).await?;
-        let is_running = answer.health_status() == v1::VaultHealthProto::Recovering;
+        let reply = client.recover_vault(address, vault, force).await?;
+        let is_running = reply.health_status() == v1::VaultHealthProto::Recovering;
         had_diverged |= is_running;
         if !is_running || options.no_wait {
             progress.finish_and_clear();
-            return Ok(Outcome { answer, had_diverged });
+            return Ok(Outcome { reply, had_diverged });
         }
         // Force only once, or a failing repair would be retried forever.
         force = false;
-        progress.set_message(answer.message);
+        progress.set_message(reply.message);
         progress.tick();
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn say(outcome: &Outcome) -> String {
-    match (outcome.answer.health_status(), outcome.had_diverged) {
+fn emit(outcome: &Outcome) -> String {
+    match (outcome.reply.health_status(), outcome.had_diverged) {
         (v1::VaultHealthProto::Healthy, true) => {
             "repaired; the replica matches the signed history".to_owned()
         }
-        _ => outcome.answer.message.clone(),
+        _ => outcome.reply.message.clone(),
     }
 }
 
 fn node_report<'a>(node: &'a str, outcome: &Outcome) -> NodeReport<'a> {
-    let state = names::of_wire(outcome.answer.health_status().as_str_name(), "VAULT_HEALTH_PROTO_");
-    NodeReport { node, state, had_diverged: outcome.had_diverged, message: say(outcome) }
+    let state = names::of_wire(outcome.reply.health_status().as_str_name(), "VAULT_HEALTH_PROTO_");
+    NodeReport { node, state, had_diverged: outcome.had_diverged, message: emit(outcome) }
 }

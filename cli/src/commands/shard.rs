@@ -11,7 +11,7 @@ use crate::failure::Failure;
 use crate::output::{self, bytes_text};
 use crate::session;
 use crate::status::{ClusterStatus, Shard, ShardLoad};
-use crate::survey::{self, Answered};
+use crate::survey::{self, Replied};
 
 const COLUMNS: &[&str] =
     &["shard", "nodes", "leader", "vaults", "bytes", "writes/s", "reads/s", "load", "change"];
@@ -41,14 +41,14 @@ pub(crate) struct ListOptions {
 }
 
 async fn list(options: &ListOptions, global: &GlobalOptions) -> Result<(), Failure> {
-    let question = |client: Client| async move { client.list_shards().await };
-    let mut shards = match Box::pin(survey::ask_leader(global, question)).await? {
-        Answered::Leader(shards) => shards,
-        Answered::Others(error, _) if options.hot => {
+    let probe = |client: Client| async move { client.list_shards().await };
+    let mut shards = match Box::pin(survey::query_leader(global, probe)).await? {
+        Replied::Leader(shards) => shards,
+        Replied::Others(error, _) if options.hot => {
             let problem = "only the leader of `_system` knows which shards are hot";
             return Err(Failure::failed(format!("{problem}, and it did not respond: {error}")));
         }
-        Answered::Others(error, responses) => {
+        Replied::Others(error, responses) => {
             let status = ClusterStatus::of(&responses);
             show(global, &status.shards);
             return status.exit_after_fallback(&error);
@@ -124,7 +124,7 @@ mod tests {
     use ledger_proto::v1;
 
     use super::*;
-    use crate::example::answers;
+    use crate::example::replies;
 
     #[test]
     fn change_text_shows_progress_of_replica_copy() {
@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn row_of_fallback_shows_only_reported_values() {
-        let status = ClusterStatus::of(&answers(3, &[1], &[&[1, 2, 3], &[2, 3]]));
+        let status = ClusterStatus::of(&replies(3, &[1], &[&[1, 2, 3], &[2, 3]]));
         assert_eq!(row(&status.shards[1]).join("|"), "1|1,2|1|3|?|?|?|?|?");
     }
 }

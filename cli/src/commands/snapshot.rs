@@ -67,7 +67,7 @@ fn checked(file: &Path, input: impl Read, global: &GlobalOptions) -> Result<Snap
 fn failure(file: &Path, fault: Fault) -> Failure {
     match fault {
         Fault::File(error) => Failure::file(file, &error),
-        fault => Failure::refused(format!("{}: {fault}", file.display())),
+        fault => Failure::rejected(format!("{}: {fault}", file.display())),
     }
 }
 

@@ -146,12 +146,12 @@ mod tests {
     use ledger_proto::v1;
 
     use super::*;
-    use crate::example::answers;
+    use crate::example::replies;
 
     #[test]
     fn level_text_shows_newer_supported_level() {
         let text = |known| {
-            let mut responses = answers(1, &[], &[]);
+            let mut responses = replies(1, &[], &[]);
             let node = responses[0].status.as_mut().unwrap().node.as_mut().unwrap();
             (node.feature_level, node.known_feature_level) = (2, known);
             level_text(ClusterStatus::of(&responses).nodes[0].process.as_ref().unwrap())
@@ -162,11 +162,11 @@ mod tests {
     #[test]
     fn corrupt_shards_require_all_nodes_to_agree() {
         let found = |down: &[u64]| {
-            let mut responses = answers(3, down, &[&[1, 2, 3], &[1, 2, 3]]);
+            let mut responses = replies(3, down, &[&[1, 2, 3], &[1, 2, 3]]);
             for status in responses.iter_mut().filter_map(|one| one.status.as_mut().ok()) {
-                status.groups[1].damage = "block 7".to_owned();
+                status.groups[1].corruption = "block 7".to_owned();
             }
-            responses[0].status.as_mut().unwrap().groups[0].damage = "block 9".to_owned();
+            responses[0].status.as_mut().unwrap().groups[0].corruption = "block 9".to_owned();
             corrupt_shards(&ClusterStatus::of(&responses))
         };
         assert_eq!(found(&[]), [1]);
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn follower_rows_come_only_from_leaders() {
-        let mut responses = answers(2, &[], &[&[1, 2]]);
+        let mut responses = replies(2, &[], &[&[1, 2]]);
         let member = v1::MemberStatus {
             node_id: 4,
             incarnation: 1001,

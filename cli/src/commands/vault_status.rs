@@ -78,9 +78,9 @@ pub(crate) async fn run(choice: &VaultChoice, global: &GlobalOptions) -> Result<
         .voters
         .iter()
         .map(|name| {
-            let answer = responses.iter().find(|(node, _)| node == name).map(|(_, answer)| answer);
+            let reply = responses.iter().find(|(node, _)| node == name).map(|(_, reply)| reply);
             let down = || status.node(name).map_or_else(|_| "unknown".to_owned(), Node::state_text);
-            (name.as_str(), answer.map_or_else(|| VaultState::Unknown { error: down() }, replica))
+            (name.as_str(), reply.map_or_else(|| VaultState::Unknown { error: down() }, replica))
         })
         .collect();
     let title = format!("{}/{} on shard {}", choice.namespace, choice.vault, shard.number);
@@ -111,18 +111,18 @@ async fn query_replicas(
     status: &ClusterStatus,
     vault: VaultRef,
 ) -> Vec<(String, Result<v1::HealthCheckResponse, ClientError>)> {
-    let mut asking = JoinSet::new();
+    let mut requesting = JoinSet::new();
     for node in status.reachable_nodes() {
         let (client, name) = (client.with_deadline(RESPONSE_TIME), node.name.clone());
         let address = node.address.clone();
-        asking.spawn(async move { (name, client.vault_health_of(&address, vault).await) });
+        requesting.spawn(async move { (name, client.vault_health_of(&address, vault).await) });
     }
-    asking.join_all().await
+    requesting.join_all().await
 }
 
-fn replica(answer: &Result<v1::HealthCheckResponse, ClientError>) -> VaultState {
-    let details = match answer {
-        Ok(answer) => &answer.details,
+fn replica(reply: &Result<v1::HealthCheckResponse, ClientError>) -> VaultState {
+    let details = match reply {
+        Ok(reply) => &reply.details,
         Err(error) => return VaultState::Unknown { error: error.to_string() },
     };
     let number = |name: &str| details.get(name).and_then(|text| text.parse().ok());
@@ -139,7 +139,7 @@ fn replica(answer: &Result<v1::HealthCheckResponse, ClientError>) -> VaultState 
 fn closed_reason(
     responses: &[(String, Result<v1::HealthCheckResponse, ClientError>)],
 ) -> Option<&str> {
-    let details = responses.iter().filter_map(|(_, answer)| Some(&answer.as_ref().ok()?.details));
+    let details = responses.iter().filter_map(|(_, reply)| Some(&reply.as_ref().ok()?.details));
     let reasons = details.filter(|one| one.contains_key("height")).map(|one| one.get("closed"));
     reasons.reduce(Option::and)?.map(String::as_str)
 }

@@ -267,8 +267,8 @@ impl Worker {
             Work::Write | Work::Batch | Work::Relationship => {
                 let body: Bytes = template.next(vault, numbers);
                 let kind = kind(Route::Leader(vault), Effect::WritesOnce);
-                let answer = self.client.call_encoded(method::WRITE, kind, body).await?;
-                ledger_client::write_ack(answer).map(drop)
+                let reply = self.client.call_encoded(method::WRITE, kind, body).await?;
+                ledger_client::write_ack(reply).map(drop)
             }
             Work::ReadEventual => {
                 let body = template.next(vault, numbers);
@@ -284,8 +284,8 @@ impl Worker {
                 let key = request::entity_key(numbers.below(self.options.keys));
                 let keys = [StateKey::entity(&key)];
                 let wanted = VerifiedOptions::default();
-                let answer = self.client.verified_get(vault, &keys, wanted).await?;
-                found(answer.into_single_value())
+                let reply = self.client.verified_get(vault, &keys, wanted).await?;
+                found(reply.into_single_value())
             }
         }
     }

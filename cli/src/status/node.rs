@@ -22,7 +22,7 @@ pub(crate) struct Node {
     /// Number of shards that the node leads.
     pub(crate) leaders: u64,
     /// Time since the last contact with the node.
-    pub(crate) silent_ms: Option<u64>,
+    pub(crate) last_contact_ms: Option<u64>,
     #[serde(flatten)]
     pub(crate) disk: Option<Disk>,
     #[serde(flatten)]
@@ -94,7 +94,7 @@ impl Node {
             zone: node.zone.clone(),
             shards: summary.map_or_else(|| voting.count() as u64, |own| own.groups_count),
             leaders: summary.map_or_else(|| led.count() as u64, |own| own.leaders_count),
-            silent_ms: node.silent_seconds.map(|seconds| seconds.saturating_mul(1_000)),
+            last_contact_ms: node.last_contact_seconds.map(|seconds| seconds.saturating_mul(1_000)),
             disk: summary.and_then(|own| Disk::new(own.disk_size_bytes, own.disk_free_bytes)),
             condition: Some(NodeCondition {
                 reachable: summary.is_some(),
@@ -122,7 +122,7 @@ impl Node {
             zone: node.zone.clone(),
             shards: node.replicas.into(),
             leaders: node.leaders.into(),
-            silent_ms: node.silent_ms,
+            last_contact_ms: node.last_contact_ms,
             disk: Disk::new(size_bytes, node.disk_free_bytes),
             condition: None,
             process: None,
@@ -142,10 +142,10 @@ impl Node {
 
     /// The state in tables: the node's health if it is known, otherwise its membership.
     pub(crate) fn state_text(&self) -> String {
-        let silent_seconds = self.silent_ms.unwrap_or(0) / 1_000;
+        let last_contact_seconds = self.last_contact_ms.unwrap_or(0) / 1_000;
         match (&self.condition, &self.membership) {
-            (Some(condition), _) if !condition.reachable && silent_seconds > 0 => {
-                format!("{UNREACHABLE} {silent_seconds} s")
+            (Some(condition), _) if !condition.reachable && last_contact_seconds > 0 => {
+                format!("{UNREACHABLE} {last_contact_seconds} s")
             }
             (Some(condition), _) => condition.state.clone(),
             (None, Some(member)) if member.stopping => "stopping".to_owned(),

@@ -1,4 +1,4 @@
-//! Audit results. A finding is evidence of tampering; an `Obstacle` is a check that could not run.
+//! Audit results. A finding is evidence of tampering; an `Blocker` is a check that could not run.
 //!
 //! The two are kept separate because an unavailable node is not evidence of tampering.
 
@@ -34,7 +34,7 @@ pub enum AuditFindingKind {
     Chain(FindingKind),
     /// A proof, a signature or a trust rule is invalid, or the log forked.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
     #[error("response field {0} is missing or malformed")]
     Malformed(&'static str),
     #[error("decoded fields do not match the canonical bytes: {0}")]
@@ -65,7 +65,7 @@ impl AuditFindingKind {
     pub fn name(&self) -> &'static str {
         match self {
             AuditFindingKind::Chain(kind) => kind.name(),
-            AuditFindingKind::Refused(_) => "refused",
+            AuditFindingKind::Rejected(_) => "refused",
             AuditFindingKind::Malformed(_) => "malformed",
             AuditFindingKind::ReadableFields(_) => "readable_fields",
             AuditFindingKind::OtherBlock { .. } => "other_block",
@@ -120,14 +120,14 @@ impl AuditFinding {
 
 /// An audit check that could not run, for example because a node was unreachable.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Obstacle {
+pub struct Blocker {
     /// The affected node, if any.
     pub node: Option<String>,
     /// Why the check could not run.
     pub message: String,
 }
 
-impl fmt::Display for Obstacle {
+impl fmt::Display for Blocker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.node {
             Some(node) => write!(f, "{node}: {}", self.message),
@@ -183,8 +183,8 @@ pub(super) enum Meaning {
 pub(super) fn meaning(error: &ClientError) -> Meaning {
     let text = error.to_string();
     match error {
-        ClientError::Verification(refused) => match &**refused {
-            VerificationError::Refused(
+        ClientError::Verification(rejected) => match &**rejected {
+            VerificationError::Rejected(
                 VerifyError::Count(
                     CountError::TooFew { .. }
                     | CountError::BundleExpired { .. }
@@ -194,7 +194,7 @@ pub(super) fn meaning(error: &ClientError) -> Meaning {
                 | VerifyError::TooOld { .. },
             )
             | VerificationError::TrustSuperseded { .. } => Meaning::Hinders(text),
-            _ => Meaning::Contradicts(AuditFindingKind::Refused(text)),
+            _ => Meaning::Contradicts(AuditFindingKind::Rejected(text)),
         },
         ClientError::Malformed(field) => Meaning::Contradicts(AuditFindingKind::Malformed(field)),
         ClientError::DeadlineExceeded { last: Some(last), .. } => {

@@ -90,15 +90,15 @@ async fn compare_note(
 ) {
     let Ok((namespace_id, vault_id)) = wire_vault(truth.vault) else { return };
     let request = v1::GetCheckpointRequest { namespace_id, vault_id, min_size: None, fresh: false };
-    let Ok(answer) = reader.call_once(method::GET_CHECKPOINT, &request).await else { return };
+    let Ok(reply) = reader.call_once(method::GET_CHECKPOINT, &request).await else { return };
     let name = &reader.member.name;
     let of_note = |kind| AuditFinding::new(Some(name.clone()), kind);
-    let note = SignedNote::parse(&answer.note);
+    let note = SignedNote::parse(&reply.note);
     let read = note.and_then(|note| note.checkpoint().map(|checkpoint| (note, checkpoint)));
     let (note, checkpoint) = match read {
         Ok(read) => read,
         Err(error) => {
-            findings.push(of_note(AuditFindingKind::Refused(error.to_string())));
+            findings.push(of_note(AuditFindingKind::Rejected(error.to_string())));
             return;
         }
     };
@@ -107,7 +107,7 @@ async fn compare_note(
     findings.extend(bad_signers(&report.signers).map(&of_note));
     if checkpoint.origin.vault != truth.vault || checkpoint.origin.domain != truth.bundle.domain {
         let text = format!("the checkpoint belongs to a different log, {}", checkpoint.origin);
-        findings.push(of_note(AuditFindingKind::Refused(text)));
+        findings.push(of_note(AuditFindingKind::Rejected(text)));
     } else if checkpoint.size <= truth.attempt.hashes.len() as u64 {
         let (expected, found) = (truth.attempt.log_root_at(checkpoint.size), checkpoint.root);
         if found != expected {
@@ -121,6 +121,6 @@ async fn compare_note(
 pub(super) fn bad_signers(signers: &[Signer]) -> impl Iterator<Item = AuditFindingKind> {
     signers.iter().filter(|signer| signer.is_valid == Some(false)).map(|signer| {
         let text = format!("invalid signature from {}", signer.name);
-        AuditFindingKind::Refused(text)
+        AuditFindingKind::Rejected(text)
     })
 }

@@ -56,8 +56,8 @@ impl Client {
     /// check whether it was created; [`Client::ensure_namespace`] does this automatically.
     pub async fn create_namespace(&self, name: &str) -> Result<NamespaceId, ClientError> {
         let request = v1::CreateNamespaceRequest { name: name.to_owned(), shard_id: None };
-        let answer = self.transport.call(method::CREATE_NAMESPACE, None, &request).await?;
-        namespace_id(answer.namespace_id)
+        let reply = self.transport.call(method::CREATE_NAMESPACE, None, &request).await?;
+        namespace_id(reply.namespace_id)
     }
 
     /// Returns the ID of the namespace with this name, creating it if necessary. Idempotent. Fails like
@@ -127,8 +127,8 @@ impl Client {
     pub async fn delete_namespace(&self, namespace: NamespaceId) -> Result<u64, ClientError> {
         let (namespace_id, _) = wire_vault(VaultRef { namespace, vault: VaultId(0) })?;
         let request = v1::DeleteNamespaceRequest { namespace_id };
-        let answer = self.transport.call(method::DELETE_NAMESPACE, None, &request).await?;
-        let deleted_at = answer.deleted_at.as_ref().and_then(times::unix_ns);
+        let reply = self.transport.call(method::DELETE_NAMESPACE, None, &request).await?;
+        let deleted_at = reply.deleted_at.as_ref().and_then(times::unix_ns);
         deleted_at.ok_or(ClientError::Malformed("deleted_at"))
     }
 
@@ -188,11 +188,11 @@ impl Client {
         let (namespace_id, _) = wire_vault(VaultRef { namespace, vault: VaultId(0) })?;
         let rest = v1::CreateVaultRequest::default();
         let request = v1::CreateVaultRequest { namespace_id, retention_policy, ..rest };
-        let answer = self.transport.call(method::CREATE_VAULT, None, &request).await?;
-        let vault = answer.vault_id.ok_or(ClientError::Malformed("vault_id"))?;
+        let reply = self.transport.call(method::CREATE_VAULT, None, &request).await?;
+        let vault = reply.vault_id.ok_or(ClientError::Malformed("vault_id"))?;
         let vault = ids::vault(Some(vault)).map_err(|_| ClientError::Malformed("vault_id"))?;
         let vault = VaultRef { namespace, vault };
-        let Some(genesis) = answer.genesis else {
+        let Some(genesis) = reply.genesis else {
             return Ok((vault, self.wait_genesis(vault, pauses).await?));
         };
         let genesis = block::header(&genesis).ok().filter(|genesis| genesis.vault == vault);
@@ -231,8 +231,8 @@ impl Client {
     pub async fn delete_vault(&self, vault: VaultRef) -> Result<u64, ClientError> {
         let (namespace_id, vault_id) = wire_vault(vault)?;
         let request = v1::DeleteVaultRequest { namespace_id, vault_id };
-        let answer = self.transport.call(method::DELETE_VAULT, Some(vault), &request).await?;
-        let deleted_at = answer.deleted_at.as_ref().and_then(times::unix_ns);
+        let reply = self.transport.call(method::DELETE_VAULT, Some(vault), &request).await?;
+        let deleted_at = reply.deleted_at.as_ref().and_then(times::unix_ns);
         deleted_at.ok_or(ClientError::Malformed("deleted_at"))
     }
 

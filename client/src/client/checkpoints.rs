@@ -34,7 +34,7 @@ struct CheckpointRequest;
 
 impl ProofRequest for CheckpointRequest {
     type Proof = CheckpointProof;
-    type Answer = FetchedCheckpoint;
+    type Reply = FetchedCheckpoint;
 
     async fn fetch(
         &self,
@@ -44,9 +44,9 @@ impl ProofRequest for CheckpointRequest {
     ) -> Result<CheckpointProof, ClientError> {
         let from_size = known.map_or(0, |known| known.size);
         let route = Route::Leader(vault);
-        let answer = consistency_path(transport, vault, from_size, None, route).await?;
-        let note = answer.note.ok_or(ClientError::Malformed("note"))?;
-        let consistency = known.map(|_| ConsistencyProof { from_size, path: answer.path });
+        let reply = consistency_path(transport, vault, from_size, None, route).await?;
+        let note = reply.note.ok_or(ClientError::Malformed("note"))?;
+        let consistency = known.map(|_| ConsistencyProof { from_size, path: reply.path });
         Ok(CheckpointProof { note, consistency })
     }
 
@@ -58,13 +58,13 @@ impl ProofRequest for CheckpointRequest {
         known: Option<&VerifiedCheckpoint>,
     ) -> Result<ProvedResponse<FetchedCheckpoint>, VerifyError> {
         let CheckpointVerification { checkpoint, counted } = proof.verify(origin, trust, known)?;
-        let answer = FetchedCheckpoint {
+        let reply = FetchedCheckpoint {
             checkpoint: checkpoint.clone(),
             signers: counted.keys,
             signed_at: counted.oldest_time,
             extended_from: known.map(|known| known.size),
         };
-        Ok(ProvedResponse { answer, checkpoint })
+        Ok(ProvedResponse { reply, checkpoint })
     }
 }
 
@@ -82,7 +82,7 @@ impl Client {
         vault: VaultRef,
     ) -> Result<FetchedCheckpoint, ClientError> {
         let (checked, _) = self.verifier.prove(&self.transport, vault, &CheckpointRequest).await?;
-        Ok(checked.answer)
+        Ok(checked.reply)
     }
 
     /// The newest stored checkpoint of a vault's log, without sending a request. Fails if there is no trust bundle or
@@ -110,7 +110,7 @@ impl Client {
             let (expected, known) = (new.origin.to_string(), old.origin.to_string());
             return Err(self
                 .verifier
-                .refused(vault, VerifyError::KnownOtherLog { expected, known }));
+                .rejected(vault, VerifyError::KnownOtherLog { expected, known }));
         }
         let fork = |path_error| {
             let (known, offered) = (old.clone(), new.clone());
@@ -120,14 +120,14 @@ impl Client {
             return if old.root == new.root {
                 Ok(())
             } else {
-                Err(self.verifier.refused(vault, fork(None)))
+                Err(self.verifier.rejected(vault, fork(None)))
             };
         }
         let route = Route::Any(Some(vault));
-        let answer =
+        let reply =
             consistency_path(&self.transport, vault, old.size, Some(new.size), route).await?;
-        verify_consistency(old.size, &old.root, new.size, &new.root, &answer.path)
-            .map_err(|error| self.verifier.refused(vault, fork(Some(error))))
+        verify_consistency(old.size, &old.root, new.size, &new.root, &reply.path)
+            .map_err(|error| self.verifier.rejected(vault, fork(Some(error))))
     }
 }
 
@@ -140,10 +140,10 @@ async fn consistency_path(
 ) -> Result<WirePath, ClientError> {
     let (namespace_id, vault_id) = wire_vault(vault)?;
     let request = v1::GetConsistencyProofRequest { namespace_id, vault_id, from_size, to_size };
-    let answer = transport.call_at(method::GET_CONSISTENCY_PROOF, route, &request).await?;
-    if answer.path.len() > PATH_LEN_MAX {
+    let reply = transport.call_at(method::GET_CONSISTENCY_PROOF, route, &request).await?;
+    if reply.path.len() > PATH_LEN_MAX {
         return Err(ClientError::Malformed("path"));
     }
-    let path = answer.path.iter().map(|hash| digest("path", Some(hash)));
-    Ok(WirePath { path: path.collect::<Result<_, _>>()?, note: answer.note })
+    let path = reply.path.iter().map(|hash| digest("path", Some(hash)));
+    Ok(WirePath { path: path.collect::<Result<_, _>>()?, note: reply.note })
 }

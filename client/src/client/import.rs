@@ -69,7 +69,7 @@ pub struct Import {
 #[derive(Debug)]
 struct ImportStream {
     requests: mpsc::Sender<v1::ImportBulkRequest>,
-    answers: Streaming<v1::ImportBulkResponse>,
+    replies: Streaming<v1::ImportBulkResponse>,
     node: Arc<Node>,
     /// The newest durable chunk that the node reported.
     durable: u64,
@@ -163,11 +163,11 @@ impl Import {
                 continue;
             };
             let left = progress.time_left();
-            let failure = match tokio::time::timeout(left, stream.answers.message()).await {
-                Ok(Ok(Some(answer))) => {
-                    stream.durable = answer.durable_chunk;
-                    self.height = self.height.max(answer.block_height);
-                    self.take(answer.durable_chunk)?;
+            let failure = match tokio::time::timeout(left, stream.replies.message()).await {
+                Ok(Ok(Some(reply))) => {
+                    stream.durable = reply.durable_chunk;
+                    self.height = self.height.max(reply.block_height);
+                    self.take(reply.durable_chunk)?;
                     if self.durable > before {
                         return Ok(());
                     }
@@ -207,10 +207,10 @@ impl Import {
         let response = node.exchange(method::IMPORT_BULK, ReceiverStream::new(outgoing)).await?;
         let (shard, leader) = reported_leader(response.metadata());
         self.transport.leaders().learn(Route::Leader(self.vault), shard, leader);
-        let mut answers = response.into_inner();
-        match answers.message().await? {
+        let mut replies = response.into_inner();
+        match replies.message().await? {
             Some(first) => {
-                Ok(ImportStream { requests, answers, node, durable: first.durable_chunk })
+                Ok(ImportStream { requests, replies, node, durable: first.durable_chunk })
             }
             None => Err(Failure::Broken("stream ended before the first response".to_owned())),
         }

@@ -93,7 +93,7 @@ impl Client {
                 break HistoryEnd::Limit;
             }
             read = match self.verified_get(vault, keys, VerifiedOptions::at_height(before)).await {
-                Ok(answer) => answer.proved,
+                Ok(reply) => reply.proved,
                 Err(error) if is_not_kept(&error) => {
                     break HistoryEnd::NotKept { floor: reported_floor(&error) };
                 }
@@ -154,9 +154,9 @@ mod tests {
         assert!(check_link(&key, &next, Some(&first), 4).is_ok());
         let other = record(2, Digest::ZERO);
         for found in [None, Some(&other), Some(&second)] {
-            let refused = check_link(&key, &next, found, 4).unwrap_err();
-            let VerificationError::BrokenHistory { height: 4, later: 5, .. } = refused else {
-                panic!("{refused}")
+            let rejected = check_link(&key, &next, found, 4).unwrap_err();
+            let VerificationError::BrokenHistory { height: 4, later: 5, .. } = rejected else {
+                panic!("{rejected}")
             };
         }
     }

@@ -142,14 +142,14 @@ impl EntityPages {
     /// The next page; `None` after the last. After an error the same page can be requested again.
     pub async fn next_page(&mut self) -> Result<Option<Page<Entity>>, ClientError> {
         let Some(request) = &mut self.request else { return Ok(None) };
-        let answer = self.transport.call_at(method::LIST_ENTITIES, self.route, &*request).await?;
-        if answer.next_page_token.is_empty() {
+        let reply = self.transport.call_at(method::LIST_ENTITIES, self.route, &*request).await?;
+        if reply.next_page_token.is_empty() {
             self.request = None;
         } else {
-            request.page_token = answer.next_page_token;
+            request.page_token = reply.next_page_token;
         }
-        let items = answer.entities.into_iter().map(Entity::from).collect();
-        Ok(Some(Page { items, height: answer.block_height }))
+        let items = reply.entities.into_iter().map(Entity::from).collect();
+        Ok(Some(Page { items, height: reply.block_height }))
     }
 }
 
@@ -157,14 +157,14 @@ impl RelationshipPages {
     /// The next page; `None` after the last. After an error the same page can be requested again.
     pub async fn next_page(&mut self) -> Result<Option<Page<v1::Relationship>>, ClientError> {
         let Some(request) = &mut self.request else { return Ok(None) };
-        let answer =
+        let reply =
             self.transport.call_at(method::LIST_RELATIONSHIPS, self.route, &*request).await?;
-        if answer.next_page_token.is_empty() {
+        if reply.next_page_token.is_empty() {
             self.request = None;
         } else {
-            request.page_token = answer.next_page_token;
+            request.page_token = reply.next_page_token;
         }
-        Ok(Some(Page { items: answer.relationships, height: answer.block_height }))
+        Ok(Some(Page { items: reply.relationships, height: reply.block_height }))
     }
 }
 
@@ -172,12 +172,12 @@ impl ResourcePages {
     /// The next page; `None` after the last. After an error the same page can be requested again.
     pub async fn next_page(&mut self) -> Result<Option<Page<String>>, ClientError> {
         let Some(request) = &mut self.request else { return Ok(None) };
-        let answer = self.transport.call_at(method::LIST_RESOURCES, self.route, &*request).await?;
-        if answer.next_page_token.is_empty() {
+        let reply = self.transport.call_at(method::LIST_RESOURCES, self.route, &*request).await?;
+        if reply.next_page_token.is_empty() {
             self.request = None;
         } else {
-            request.page_token = answer.next_page_token;
+            request.page_token = reply.next_page_token;
         }
-        Ok(Some(Page { items: answer.resources, height: answer.block_height }))
+        Ok(Some(Page { items: reply.resources, height: reply.block_height }))
     }
 }

@@ -20,7 +20,7 @@ pub struct VaultMove {
     /// Duration of the move in milliseconds or, for a dry run, the expected write pause.
     pub duration_ms: u64,
     /// The reason why the move failed or is blocked; `None` if it completed or, in a dry run, is possible.
-    pub obstacle: Option<String>,
+    pub blocker: Option<String>,
     /// Remaining background steps of a move to other nodes. Empty once the move has completed.
     pub steps: Vec<String>,
 }
@@ -42,13 +42,13 @@ impl Client {
         let shard_id = Some(wire_shard(shard));
         let request = v1::MoveVaultsRequest { vaults, shard_id, dry_run, pause_max_ms };
         let transport = self.transport.for_long_call();
-        let answer = transport.call(method::MOVE_VAULTS, None, &request).await?;
+        let reply = transport.call(method::MOVE_VAULTS, None, &request).await?;
         Ok(VaultMove {
-            shard: ShardId(answer.shard_id.unwrap_or_default().id.into()),
-            owner_epoch: answer.owner_epoch,
-            duration_ms: answer.duration_ms,
-            obstacle: Some(answer.obstacle).filter(|text| !text.is_empty()),
-            steps: answer.steps,
+            shard: ShardId(reply.shard_id.unwrap_or_default().id.into()),
+            owner_epoch: reply.owner_epoch,
+            duration_ms: reply.duration_ms,
+            blocker: Some(reply.blocker).filter(|text| !text.is_empty()),
+            steps: reply.steps,
         })
     }
 
@@ -93,15 +93,15 @@ impl Client {
         shard: ShardId,
     ) -> Result<Result<ShardId, String>, ClientError> {
         let request = v1::CreateSiblingShardRequest { shard_id: Some(wire_shard(shard)) };
-        let answer = self.transport.call(method::CREATE_SIBLING_SHARD, None, &request).await?;
-        Ok(answer.shard_id.map(|shard| ShardId(shard.id.into())).ok_or(answer.obstacle))
+        let reply = self.transport.call(method::CREATE_SIBLING_SHARD, None, &request).await?;
+        Ok(reply.shard_id.map(|shard| ShardId(shard.id.into())).ok_or(reply.blocker))
     }
 
     /// Removes an empty shard. Returns the reason if it cannot be removed.
     pub async fn remove_shard(&self, shard: ShardId) -> Result<Option<String>, ClientError> {
         let request = v1::RemoveShardRequest { shard_id: Some(wire_shard(shard)) };
-        let answer = self.transport.call(method::REMOVE_SHARD, None, &request).await?;
-        Ok(Some(answer.obstacle).filter(|text| !text.is_empty()))
+        let reply = self.transport.call(method::REMOVE_SHARD, None, &request).await?;
+        Ok(Some(reply.blocker).filter(|text| !text.is_empty()))
     }
 }
 

@@ -26,8 +26,8 @@ impl Client {
     ) -> Result<v1::MovePlan, ClientError> {
         let node_ids = nodes.iter().map(|node| node.0).collect();
         let request = v1::DrainNodesRequest { node_ids, off, dry_run };
-        let answer = self.transport.call(method::DRAIN_NODES, None, &request).await?;
-        answer.plan.ok_or(ClientError::Malformed("plan"))
+        let reply = self.transport.call(method::DRAIN_NODES, None, &request).await?;
+        reply.plan.ok_or(ClientError::Malformed("plan"))
     }
 
     /// Moves all replicas off these nodes and then removes the nodes permanently. `dry_run` changes nothing. An error
@@ -39,8 +39,8 @@ impl Client {
     ) -> Result<v1::MovePlan, ClientError> {
         let node_ids = nodes.iter().map(|node| node.0).collect();
         let request = v1::DecommissionNodesRequest { node_ids, dry_run };
-        let answer = self.transport.call(method::DECOMMISSION_NODES, None, &request).await?;
-        answer.plan.ok_or(ClientError::Malformed("plan"))
+        let reply = self.transport.call(method::DECOMMISSION_NODES, None, &request).await?;
+        reply.plan.ok_or(ClientError::Malformed("plan"))
     }
 
     /// Reports which shards would lose quorum if these nodes were permanently lost, and their surviving replicas.
@@ -77,8 +77,8 @@ impl Client {
     ) -> Result<(), ClientError> {
         let node_ids = lost.iter().map(|node| node.0).collect();
         let request = v1::RecoverDirectoryRequest { cluster_id: cluster_id.to_owned(), node_ids };
-        let answered = self.transport.call_node(method::RECOVER_DIRECTORY, address, &request);
-        answered.await.map(|_| ())
+        let replied = self.transport.call_node(method::RECOVER_DIRECTORY, address, &request);
+        replied.await.map(|_| ())
     }
 
     /// The shards as the leader of `_system` sees them.
@@ -100,7 +100,7 @@ impl Client {
         dry_run: bool,
     ) -> Result<v1::MovePlan, ClientError> {
         let request = v1::SetReplicationFactorRequest { replication_factor, dry_run };
-        let answer = self.transport.call(method::SET_REPLICATION_FACTOR, None, &request).await?;
-        answer.plan.ok_or(ClientError::Malformed("plan"))
+        let reply = self.transport.call(method::SET_REPLICATION_FACTOR, None, &request).await?;
+        reply.plan.ok_or(ClientError::Malformed("plan"))
     }
 }

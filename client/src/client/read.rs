@@ -62,8 +62,8 @@ impl Client {
             consistency: wire_consistency(consistency),
         };
         let route = Route::of_read(vault, consistency);
-        let answer = self.transport.call_at(method::READ, route, &request).await?;
-        Ok(ReadResponse { value: answer.value, height: answer.block_height })
+        let reply = self.transport.call_at(method::READ, route, &request).await?;
+        Ok(ReadResponse { value: reply.value, height: reply.block_height })
     }
 
     /// Reads several entities at one height without verification; see [`Client::verified_get`].
@@ -77,16 +77,16 @@ impl Client {
         let route = Route::of_read(vault, consistency);
         let consistency = wire_consistency(consistency);
         let request = v1::BatchReadRequest { namespace_id, vault_id, keys, consistency };
-        let answer = self.transport.call_at(method::BATCH_READ, route, &request).await?;
-        let asked = request.keys.iter();
-        let same_keys = answer.results.iter().map(|result| &result.key).eq(asked);
+        let reply = self.transport.call_at(method::BATCH_READ, route, &request).await?;
+        let requested = request.keys.iter();
+        let same_keys = reply.results.iter().map(|result| &result.key).eq(requested);
         if !same_keys {
             return Err(ClientError::Malformed("results"));
         }
         let value =
             |result: v1::BatchReadResult| result.found.then(|| result.value.unwrap_or_default());
-        let values = answer.results.into_iter().map(value).collect();
-        Ok(BatchReadValues { values, height: answer.block_height })
+        let values = reply.results.into_iter().map(value).collect();
+        Ok(BatchReadValues { values, height: reply.block_height })
     }
 
     /// Returns whether exactly this relationship exists, and the height of the read. Not verified; see
@@ -109,8 +109,8 @@ impl Client {
             subject,
             consistency,
         };
-        let answer = self.transport.call_at(method::CHECK_RELATIONSHIP, route, &request).await?;
-        Ok((answer.exists, answer.checked_at_height))
+        let reply = self.transport.call_at(method::CHECK_RELATIONSHIP, route, &request).await?;
+        Ok((reply.exists, reply.checked_at_height))
     }
 
     /// The vault's newest block that the responding node has applied.
@@ -124,8 +124,8 @@ impl Client {
     pub async fn block(&self, vault: VaultRef, height: u64) -> Result<Option<Block>, ClientError> {
         let (namespace_id, vault_id) = wire_vault(vault)?;
         let request = v1::GetBlockRequest { namespace_id, vault_id, height };
-        let answer = self.transport.call(method::GET_BLOCK, Some(vault), &request).await?;
-        answer.block.map(|wire| block_of(wire, vault, height)).transpose()
+        let reply = self.transport.call(method::GET_BLOCK, Some(vault), &request).await?;
+        reply.block.map(|wire| block_of(wire, vault, height)).transpose()
     }
 
     /// Fetches as many blocks of `first..=last` as fit into one response. Returns at least one, unless the vault has no
@@ -139,11 +139,11 @@ impl Client {
         let (namespace_id, vault_id) = wire_vault(vault)?;
         let (start_height, end_height) = (first, last);
         let request = v1::GetBlockRangeRequest { namespace_id, vault_id, start_height, end_height };
-        let answer = self.transport.call(method::GET_BLOCK_RANGE, Some(vault), &request).await?;
-        if answer.blocks.len() as u64 > last.saturating_sub(first).saturating_add(1) {
+        let reply = self.transport.call(method::GET_BLOCK_RANGE, Some(vault), &request).await?;
+        if reply.blocks.len() as u64 > last.saturating_sub(first).saturating_add(1) {
             return Err(ClientError::Malformed("blocks"));
         }
-        (first..).zip(answer.blocks).map(|(height, wire)| block_of(wire, vault, height)).collect()
+        (first..).zip(reply.blocks).map(|(height, wire)| block_of(wire, vault, height)).collect()
     }
 }
 
@@ -157,10 +157,10 @@ fn block_of(wire: v1::Block, vault: VaultRef, height: u64) -> Result<Block, Clie
     Ok(Block { header, transactions })
 }
 
-pub(crate) fn tip_of(answer: v1::GetTipResponse) -> Result<Tip, ClientError> {
+pub(crate) fn tip_of(reply: v1::GetTipResponse) -> Result<Tip, ClientError> {
     Ok(Tip {
-        height: answer.height,
-        block_hash: digest("block_hash", answer.block_hash.as_ref())?,
-        state_root: digest("state_root", answer.state_root.as_ref())?,
+        height: reply.height,
+        block_hash: digest("block_hash", reply.block_hash.as_ref())?,
+        state_root: digest("state_root", reply.state_root.as_ref())?,
     })
 }

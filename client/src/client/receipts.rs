@@ -53,7 +53,7 @@ struct ReceiptFetch {
 
 impl ProofRequest for ReceiptFetch {
     type Proof = Vec<u8>;
-    type Answer = (Receipt, VerifiedReceipt);
+    type Reply = (Receipt, VerifiedReceipt);
 
     async fn fetch(
         &self,
@@ -87,7 +87,7 @@ impl ProofRequest for ReceiptFetch {
         let request = ReceiptRequest { origin, height, transaction };
         let verified = receipt.verify(&request, trust, known)?;
         let checkpoint = verified.block.checkpoint.clone();
-        Ok(ProvedResponse { answer: (receipt, verified), checkpoint })
+        Ok(ProvedResponse { reply: (receipt, verified), checkpoint })
     }
 }
 
@@ -100,9 +100,9 @@ impl Client {
         height: u64,
         transaction: TransactionChoice,
     ) -> Result<ReceiptProof, ClientError> {
-        let question = ReceiptFetch { height, transaction };
-        let (checked, voters) = self.verifier.prove(&self.transport, vault, &question).await?;
-        let (receipt, proved) = checked.answer;
+        let probe = ReceiptFetch { height, transaction };
+        let (checked, voters) = self.verifier.prove(&self.transport, vault, &probe).await?;
+        let (receipt, proved) = checked.reply;
         let step = ReceiptStep { vault, height, transaction, receipt };
         Ok(ReceiptProof { proved, voters, step })
     }

@@ -34,15 +34,15 @@ impl Client {
         let end_height = end.min(first.saturating_add(RANGE_BLOCKS)).saturating_sub(1);
         let start_height = first;
         let request = v1::GetBlockRangeRequest { namespace_id, vault_id, start_height, end_height };
-        let answer = self.transport.call(method::GET_BLOCK_RANGE, Some(vault), &request).await?;
-        if answer.blocks.is_empty() || answer.blocks.len() as u64 > RANGE_BLOCKS {
+        let reply = self.transport.call(method::GET_BLOCK_RANGE, Some(vault), &request).await?;
+        if reply.blocks.is_empty() || reply.blocks.len() as u64 > RANGE_BLOCKS {
             return Err(ClientError::Malformed("blocks"));
         }
         let block = |wire: v1::Block| BlockBytes {
             header: wire.header.unwrap_or_default().canonical,
             transactions: wire.transactions.into_iter().map(|one| one.canonical).collect(),
         };
-        Ok(answer.blocks.into_iter().map(block).collect())
+        Ok(reply.blocks.into_iter().map(block).collect())
     }
 
     /// Registers a vault from a snapshot under its original IDs. Returns false if an earlier call already did so.

@@ -44,48 +44,48 @@ type Places = BTreeMap<String, BTreeSet<u64>>;
 impl Client {
     /// Queries the configured nodes and every node that a majority of the responding nodes advertises. Takes about
     /// `time_max` if one of them is unresponsive. A single configured node is trusted unconditionally.
-    pub async fn ask_nodes(&self, time_max: Duration) -> Vec<NodeStatusResult> {
+    pub async fn query_nodes(&self, time_max: Duration) -> Vec<NodeStatusResult> {
         let end = Instant::now() + time_max;
         let given = self.transport.nodes().given();
-        let mut answers = self.ask_from(&given, end).await;
-        if answers.iter().all(|one| one.status.is_err()) {
+        let mut replies = self.request_from(&given, end).await;
+        if replies.iter().all(|one| one.status.is_err()) {
             // Fall back to the nodes discovered earlier.
             let mut others = self.addresses();
             others.retain(|address| !given.contains(address));
-            answers.extend(self.ask_from(&others, end).await);
+            replies.extend(self.request_from(&others, end).await);
         }
-        answers.sort_by_key(|one| {
+        replies.sort_by_key(|one| {
             (one.node().map_or(u64::MAX, |node| node.node_id), one.address.clone())
         });
-        answers
+        replies
     }
 
     /// Queries `roots` and the nodes that a majority of them advertises. Addresses discovered after `end` are skipped.
-    async fn ask_from(&self, roots: &[String], end: Instant) -> Vec<NodeStatusResult> {
-        let (mut asked, mut asking) = (BTreeSet::new(), JoinSet::new());
-        let mut answers: Vec<NodeStatusResult> = Vec::new();
+    async fn request_from(&self, roots: &[String], end: Instant) -> Vec<NodeStatusResult> {
+        let (mut requested, mut requesting) = (BTreeSet::new(), JoinSet::new());
+        let mut replies: Vec<NodeStatusResult> = Vec::new();
         let mut next = roots.to_vec();
         loop {
             for address in next {
-                if asked.len() < NODES_MAX && asked.insert(address.clone()) {
-                    asking.spawn(ask(self.clone(), address, end));
+                if requested.len() < NODES_MAX && requested.insert(address.clone()) {
+                    requesting.spawn(query(self.clone(), address, end));
                 }
             }
-            let Some(answer) = asking.join_next().await else { break };
-            let answer = answer.expect("the status task does not panic");
-            let mut named = answer.status.iter().flat_map(|status| &status.nodes);
-            let has_news = named.any(|node| !asked.contains(&node.address));
-            answers.push(answer);
+            let Some(reply) = requesting.join_next().await else { break };
+            let reply = reply.expect("the status task does not panic");
+            let mut named = reply.status.iter().flat_map(|status| &status.nodes);
+            let has_news = named.any(|node| !requested.contains(&node.address));
+            replies.push(reply);
             next = match has_news && Instant::now() < end {
-                true => places(roots, &answers).into_keys().collect(),
+                true => places(roots, &replies).into_keys().collect(),
                 false => Vec::new(),
             };
         }
-        counted(roots, answers)
+        counted(roots, replies)
     }
 }
 
-async fn ask(client: Client, address: String, end: Instant) -> NodeStatusResult {
+async fn query(client: Client, address: String, end: Instant) -> NodeStatusResult {
     let left = end.saturating_duration_since(Instant::now()).max(TIME_MIN);
     let waited = left * PAGES_TIME_FACTOR;
     let client = client.with_deadline(left);
@@ -96,16 +96,16 @@ async fn ask(client: Client, address: String, end: Instant) -> NodeStatusResult 
 
 /// Computes the accepted addresses as a fixed point: start with `roots`, then repeatedly add the addresses that a
 /// majority of the accepted nodes advertises. Nodes that have not joined a cluster do not vote.
-fn places(roots: &[String], answers: &[NodeStatusResult]) -> Places {
+fn places(roots: &[String], replies: &[NodeStatusResult]) -> Places {
     let mut places: Places = roots.iter().map(|root| (root.clone(), BTreeSet::new())).collect();
     loop {
         let (mut voices, mut named) = (0, BTreeMap::<(&str, u64), usize>::new());
-        for answer in answers.iter().filter(|one| places.contains_key(&one.address)) {
-            let nodes = answer.status.iter().flat_map(|status| &status.nodes);
-            let said: BTreeSet<(&str, u64)> =
+        for reply in replies.iter().filter(|one| places.contains_key(&one.address)) {
+            let nodes = reply.status.iter().flat_map(|status| &status.nodes);
+            let output: BTreeSet<(&str, u64)> =
                 nodes.map(|node| (node.address.as_str(), node.node_id)).collect();
-            voices += usize::from(!said.is_empty());
-            said.into_iter().for_each(|place| *named.entry(place).or_default() += 1);
+            voices += usize::from(!output.is_empty());
+            output.into_iter().for_each(|place| *named.entry(place).or_default() += 1);
         }
         let mut has_grown = false;
         for ((address, node), count) in named {
@@ -120,12 +120,12 @@ fn places(roots: &[String], answers: &[NodeStatusResult]) -> Places {
 }
 
 /// Keeps one response per node, and only from accepted addresses.
-fn counted(roots: &[String], mut answers: Vec<NodeStatusResult>) -> Vec<NodeStatusResult> {
-    let places = places(roots, &answers);
-    answers.retain(|one| places.contains_key(&one.address));
+fn counted(roots: &[String], mut replies: Vec<NodeStatusResult>) -> Vec<NodeStatusResult> {
+    let places = places(roots, &replies);
+    replies.retain(|one| places.contains_key(&one.address));
     let nodes_at =
         |one: &NodeStatusResult| places.get(&one.address).filter(|nodes| !nodes.is_empty());
-    for one in &mut answers {
+    for one in &mut replies {
         let number = one.node().map_or(0, |node| node.node_id);
         // Node ID 0 means that the node has not joined a cluster yet.
         if number != 0 && nodes_at(one).is_some_and(|nodes| !nodes.contains(&number)) {
@@ -133,18 +133,18 @@ fn counted(roots: &[String], mut answers: Vec<NodeStatusResult>) -> Vec<NodeStat
         }
     }
     // Prefer the response from a node's own address.
-    answers.sort_by_key(|one| nodes_at(one).is_none());
-    dedup_by_store(answers)
+    replies.sort_by_key(|one| nodes_at(one).is_none());
+    dedup_by_store(replies)
 }
 
 /// Deduplicates responses. A node may be reachable at a configured address, through a service, and at its own address.
-fn dedup_by_store(answers: Vec<NodeStatusResult>) -> Vec<NodeStatusResult> {
+fn dedup_by_store(replies: Vec<NodeStatusResult>) -> Vec<NodeStatusResult> {
     let mut seen = BTreeSet::new();
     let is_new = |one: &NodeStatusResult| match one.node() {
         Some(node) if !node.store_id.is_empty() => seen.insert(node.store_id.clone()),
         _ => true,
     };
-    answers.into_iter().filter(is_new).collect()
+    replies.into_iter().filter(is_new).collect()
 }
 
 #[cfg(test)]
@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     /// A response from `address` with the node's claimed ID and the nodes that it advertises.
-    fn answer(address: &str, number: u64, others: &[(&str, u64)]) -> NodeStatusResult {
+    fn reply(address: &str, number: u64, others: &[(&str, u64)]) -> NodeStatusResult {
         let known = others.iter().map(|&(address, node_id)| v1::KnownNode {
             node_id,
             address: address.to_owned(),
@@ -169,18 +169,18 @@ mod tests {
     }
 
     /// The accepted responses as pairs of address and node ID (0 for none).
-    fn heard(roots: &[&str], answers: Vec<NodeStatusResult>) -> Vec<(String, u64)> {
+    fn received(roots: &[&str], replies: Vec<NodeStatusResult>) -> Vec<(String, u64)> {
         let roots: Vec<String> = roots.iter().map(|&root| root.to_owned()).collect();
-        let counted = counted(&roots, answers).into_iter();
-        let mut heard: Vec<(String, u64)> = counted
+        let counted = counted(&roots, replies).into_iter();
+        let mut received: Vec<(String, u64)> = counted
             .map(|one| (one.address.clone(), one.node().map_or(0, |node| node.node_id)))
             .collect();
-        heard.sort();
-        heard
+        received.sort();
+        received
     }
 
-    fn expected(heard: &[(&str, u64)]) -> Vec<(String, u64)> {
-        heard.iter().map(|&(address, number)| (address.to_owned(), number)).collect()
+    fn expected(received: &[(&str, u64)]) -> Vec<(String, u64)> {
+        received.iter().map(|&(address, number)| (address.to_owned(), number)).collect()
     }
 
     const TRUE: &[(&str, u64)] = &[("a", 1), ("b", 2), ("c", 3)];
@@ -191,30 +191,30 @@ mod tests {
     fn survey_ignores_fake_nodes_advertised_by_minority() {
         let all = || {
             let made_up = [("x", 2), ("y", 5), ("z", 6)];
-            let made_up = made_up.map(|(address, number)| answer(address, number, FALSE));
-            let honest = [answer("a", 1, TRUE), answer("b", 2, TRUE), answer("c", 3, FALSE)];
+            let made_up = made_up.map(|(address, number)| reply(address, number, FALSE));
+            let honest = [reply("a", 1, TRUE), reply("b", 2, TRUE), reply("c", 3, FALSE)];
             made_up.into_iter().chain(honest).collect::<Vec<_>>()
         };
-        assert_eq!(heard(&["a"], all()), expected(TRUE));
-        assert_eq!(heard(&["a", "b", "c"], all()), expected(TRUE));
+        assert_eq!(received(&["a"], all()), expected(TRUE));
+        assert_eq!(received(&["a", "b", "c"], all()), expected(TRUE));
         // A client that knows only the Byzantine node has to trust it.
-        assert_eq!(heard(&["c"], all()), expected(FALSE));
+        assert_eq!(received(&["c"], all()), expected(FALSE));
     }
 
     #[test]
     fn survey_rejects_impersonated_node() {
-        let answers = vec![answer("c", 2, TRUE), answer("a", 1, TRUE), answer("b", 2, TRUE)];
-        assert_eq!(heard(&["a"], answers), expected(&[("a", 1), ("b", 2), ("c", 0)]));
+        let replies = vec![reply("c", 2, TRUE), reply("a", 1, TRUE), reply("b", 2, TRUE)];
+        assert_eq!(received(&["a"], replies), expected(&[("a", 1), ("b", 2), ("c", 0)]));
     }
 
     #[test]
     fn survey_accepts_service_addresses_and_unjoined_nodes() {
-        let answers = vec![answer("service", 1, TRUE), answer("new", 0, &[]), answer("a", 1, TRUE)];
-        assert_eq!(heard(&["new", "service"], answers), expected(&[("a", 1), ("new", 0)]));
+        let replies = vec![reply("service", 1, TRUE), reply("new", 0, &[]), reply("a", 1, TRUE)];
+        assert_eq!(received(&["new", "service"], replies), expected(&[("a", 1), ("new", 0)]));
         // A newly joined node is not yet in every metadata cache.
         let newer: &[(&str, u64)] = &[("a", 1), ("b", 2), ("c", 3), ("d", 4)];
-        let answers = [("a", 1, TRUE), ("b", 2, newer), ("c", 3, newer), ("d", 4, newer)];
-        let answers = answers.map(|(address, number, others)| answer(address, number, others));
-        assert_eq!(heard(&["a"], answers.into()), expected(newer));
+        let replies = [("a", 1, TRUE), ("b", 2, newer), ("c", 3, newer), ("d", 4, newer)];
+        let replies = replies.map(|(address, number, others)| reply(address, number, others));
+        assert_eq!(received(&["a"], replies.into()), expected(newer));
     }
 }

@@ -67,9 +67,9 @@ impl Client {
         options: VerifiedOptions,
     ) -> Result<VerifiedGet, ClientError> {
         options.check()?;
-        let question = KeyReadRequest { keys, options };
-        let (checked, voters) = self.verifier.prove(&self.transport, vault, &question).await?;
-        let (read, proved) = checked.answer;
+        let probe = KeyReadRequest { keys, options };
+        let (checked, voters) = self.verifier.prove(&self.transport, vault, &probe).await?;
+        let (read, proved) = checked.reply;
         Ok(VerifiedGet {
             proved,
             proof_bytes: checked.proof.len(),

@@ -67,7 +67,7 @@ struct FirstPage<'a> {
 
 impl ProofRequest for FirstPage<'_> {
     type Proof = v1::VerifiedListResponse;
-    type Answer = (VerifiedList, ListProgress, Vec<VerifiedItem>);
+    type Reply = (VerifiedList, ListProgress, Vec<VerifiedItem>);
 
     async fn fetch(
         &self,
@@ -87,13 +87,13 @@ impl ProofRequest for FirstPage<'_> {
         origin: &Origin,
         trust: &Trust<'_>,
         known: Option<&VerifiedCheckpoint>,
-    ) -> Result<ProvedResponse<Self::Answer>, VerifyError> {
+    ) -> Result<ProvedResponse<Self::Reply>, VerifyError> {
         let list = VerifiedList::decode(&proof.package)?;
         let at = self.options.read_at(known);
-        let question = ListReadRequest { origin, at, prefix: &self.prefix };
-        let (progress, items) = list.verify(&question, trust, known)?;
+        let probe = ListReadRequest { origin, at, prefix: &self.prefix };
+        let (progress, items) = list.verify(&probe, trust, known)?;
         let checkpoint = progress.block().checkpoint.clone();
-        Ok(ProvedResponse { answer: (list, progress, items), checkpoint })
+        Ok(ProvedResponse { reply: (list, progress, items), checkpoint })
     }
 }
 
@@ -164,24 +164,24 @@ impl VerifiedPages {
             return Err(ClientError::Malformed("next_page_token"));
         }
         let (method, vault) = (method::VERIFIED_LIST, Some(self.vault));
-        let answer = self.client.transport.call(method, vault, &self.request).await?;
-        let refused = |error| VerificationError::Refused(error);
-        let page = ListPage::decode(&answer.package)
-            .map_err(|error| refused(VerifyError::Malformed(error)))?;
-        let items = begun.progress.accept(&page).map_err(refused)?;
+        let reply = self.client.transport.call(method, vault, &self.request).await?;
+        let rejected = |error| VerificationError::Rejected(error);
+        let page = ListPage::decode(&reply.package)
+            .map_err(|error| rejected(VerifyError::Malformed(error)))?;
+        let items = begun.progress.accept(&page).map_err(rejected)?;
         if self.keeps_pages {
             begun.step.pages.push(page);
         }
-        self.request.page_token = answer.next_page_token;
+        self.request.page_token = reply.next_page_token;
         Ok(Some(items))
     }
 
     async fn first_page(&mut self) -> Result<Vec<VerifiedItem>, ClientError> {
         let (prefix, options) = (self.list.prefix(), self.options);
-        let question = FirstPage { request: &self.request, prefix, options };
+        let probe = FirstPage { request: &self.request, prefix, options };
         let Client { transport, verifier, .. } = &self.client;
-        let (checked, voters) = verifier.prove(transport, self.vault, &question).await?;
-        let (first, progress, items) = checked.answer;
+        let (checked, voters) = verifier.prove(transport, self.vault, &probe).await?;
+        let (first, progress, items) = checked.reply;
         let (vault, at_height) = (self.vault, self.options.at_height);
         let prefix = self.list.prefix();
         let step = ListStep { vault, at_height, prefix, first, pages: Vec::new() };

@@ -93,13 +93,13 @@ impl ChangeWatch {
             let open =
                 open(&self.transport, self.vault, &self.options, &mut self.place.next_height);
             let message = self.stream.message(open).await;
-            let Ok(Some(answer)) = message else {
+            let Ok(Some(reply)) = message else {
                 // The rest of an incomplete block will not arrive; the next stream reports the block from the start.
                 self.place.begun = None;
                 message?;
                 continue;
             };
-            let accepted = self.place.accept(answer);
+            let accepted = self.place.accept(reply);
             if accepted.is_err() {
                 self.place.begun = None;
                 self.stream.close();
@@ -140,9 +140,9 @@ impl WatchPosition {
     /// Processes a response. Returns `None` if its block continues in the next response or was already delivered.
     fn accept(
         &mut self,
-        answer: v1::WatchChangesResponse,
+        reply: v1::WatchChangesResponse,
     ) -> Result<Option<ChangeNotice>, ClientError> {
-        let v1::WatchChangesResponse { resume_height, tip_height, block } = answer;
+        let v1::WatchChangesResponse { resume_height, tip_height, block } = reply;
         let next = self.next_height.unwrap_or(0);
         let Some(block) = block else {
             if resume_height < next || self.begun.is_some() {
@@ -178,7 +178,7 @@ impl WatchPosition {
 mod tests {
     use super::*;
 
-    fn answer(height: u64, keys: &[&str], is_continued: bool) -> v1::WatchChangesResponse {
+    fn reply(height: u64, keys: &[&str], is_continued: bool) -> v1::WatchChangesResponse {
         let change = |key: &&str| v1::Change {
             key: Some(v1::change::Key::Entity((*key).to_owned())),
             ..Default::default()
@@ -201,19 +201,19 @@ mod tests {
             Some(ChangeNotice::Block { height, changes, .. }) => Some((height, changes.len())),
             _ => None,
         };
-        assert_eq!(watch.accept(answer(2, &["old"], false)).expect("reported before"), None);
-        assert_eq!(watch.accept(answer(4, &["a", "b"], true)).expect("its beginning"), None);
+        assert_eq!(watch.accept(reply(2, &["old"], false)).expect("reported before"), None);
+        assert_eq!(watch.accept(reply(4, &["a", "b"], true)).expect("its beginning"), None);
         assert_eq!(watch.next_height, Some(3), "a partial block does not advance the position");
-        let whole = watch.accept(answer(4, &["c"], false)).expect("its end");
+        let whole = watch.accept(reply(4, &["c"], false)).expect("its end");
         assert_eq!((keys(whole), watch.next_height), (Some((4, 3)), Some(5)));
-        watch.accept(answer(5, &["a"], true)).expect("its beginning");
-        assert!(watch.accept(answer(6, &["a"], false)).is_err(), "the rest of 5 is missing");
+        watch.accept(reply(5, &["a"], true)).expect("its beginning");
+        assert!(watch.accept(reply(6, &["a"], false)).is_err(), "the rest of 5 is missing");
         let heartbeat =
             |resume_height| v1::WatchChangesResponse { resume_height, tip_height: 9, block: None };
         assert!(watch.accept(heartbeat(4)).is_err(), "a watch does not go back");
         assert!(watch.accept(heartbeat(8)).is_ok());
         assert_eq!(watch.next_height, Some(8));
-        let mut wrong = answer(9, &["a"], false);
+        let mut wrong = reply(9, &["a"], false);
         wrong.resume_height = 12;
         assert!(watch.accept(wrong).is_err(), "blocks would be left out");
     }

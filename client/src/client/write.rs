@@ -7,7 +7,7 @@ use ledger_types::{Operation, VaultRef};
 use super::Client;
 use crate::error::ClientError;
 use crate::pipeline::{PipelineOptions, WritePipeline};
-use crate::transaction::{WriteAck, answered, batch_ack, batch_request, write_ack, write_request};
+use crate::transaction::{WriteAck, replied, batch_ack, batch_request, write_ack, write_request};
 use crate::transport::progress::CallKind;
 
 impl Client {
@@ -32,7 +32,7 @@ impl Client {
             return outcome;
         }
         let kind = CallKind::of(method::WRITE, Some(vault));
-        answered(self.transport.call_encoded(method::WRITE, kind, body).await?, write_ack)
+        replied(self.transport.call_encoded(method::WRITE, kind, body).await?, write_ack)
     }
 
     /// Applies several lists of operations, one after the other, as one transaction.
@@ -43,7 +43,7 @@ impl Client {
     ) -> Result<WriteAck, ClientError> {
         let body = batch_request(self.client_id(), vault, parts)?;
         let kind = CallKind::of(method::BATCH_WRITE, Some(vault));
-        answered(self.transport.call_encoded(method::BATCH_WRITE, kind, body).await?, batch_ack)
+        replied(self.transport.call_encoded(method::BATCH_WRITE, kind, body).await?, batch_ack)
     }
 
     /// Creates a write pipeline. Each write has this client's deadline, including retries, measured from when it enters

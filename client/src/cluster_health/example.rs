@@ -5,7 +5,7 @@ use ledger_proto::v1;
 use super::{ClientError, NodeStatusResult};
 
 /// Status responses of a cluster whose nodes 1, 2, … are named 0, 1, …. `shards` lists the voters of each shard.
-pub(super) fn answers(nodes: u64, down: &[u64], shards: &[&[u64]]) -> Vec<NodeStatusResult> {
+pub(super) fn replies(nodes: u64, down: &[u64], shards: &[&[u64]]) -> Vec<NodeStatusResult> {
     let placed = shards.iter().enumerate().map(|(number, voters)| v1::ShardPlacement {
         shard: number as u64,
         epoch: 1,
@@ -18,7 +18,7 @@ pub(super) fn answers(nodes: u64, down: &[u64], shards: &[&[u64]]) -> Vec<NodeSt
         node_id,
         name: (node_id - 1).to_string(),
         address: format!("n{node_id}:1"),
-        silent_seconds: if down.contains(&node_id) { 35 } else { 0 },
+        last_contact_seconds: if down.contains(&node_id) { 35 } else { 0 },
         ..v1::KnownNode::default()
     });
     let known: Vec<v1::KnownNode> = known.collect();
@@ -47,12 +47,12 @@ pub(super) fn answers(nodes: u64, down: &[u64], shards: &[&[u64]]) -> Vec<NodeSt
             ..v1::GetStatusResponse::default()
         }
     };
-    let answer = |node_id| NodeStatusResult {
+    let reply = |node_id| NodeStatusResult {
         address: format!("n{node_id}:1"),
         status: match down.contains(&node_id) {
             true => Err(ClientError::Malformed("silence")),
             false => Ok(status(node_id)),
         },
     };
-    (1..=nodes).map(answer).collect()
+    (1..=nodes).map(reply).collect()
 }

@@ -55,8 +55,8 @@ impl Replica<'_> {
         matches!(self.node.disk_level(), v1::DiskLevel::Low | v1::DiskLevel::Full)
     }
 
-    fn is_damaged(&self) -> bool {
-        !self.status.damage.is_empty()
+    fn is_corrupt(&self) -> bool {
+        !self.status.corruption.is_empty()
     }
 }
 
@@ -64,7 +64,7 @@ type Condition = fn(&Replica<'_>) -> bool;
 
 /// Why a running replica is not a full, current copy, with the text that precedes the names of the nodes.
 const REPLICA_FAULTS: [(Condition, &str); 5] = [
-    (|one| one.is_damaged(), "replica is corrupt and being rebuilt on"),
+    (|one| one.is_corrupt(), "replica is corrupt and being rebuilt on"),
     (|one| one.status.diverged_vaults > 0, "vaults are in quarantine on"),
     (|one| one.is_disk_full(), "the disk is full on"),
     (|one| one.status.is_leaderless, "no contact with the leader on"),
@@ -79,7 +79,7 @@ pub(super) struct ShardView<'a> {
     /// Node names by node ID.
     names: &'a BTreeMap<u64, &'a str>,
     /// IDs of the nodes that responded.
-    answered: BTreeSet<u64>,
+    replied: BTreeSet<u64>,
 }
 
 impl<'a> ShardView<'a> {
@@ -88,14 +88,14 @@ impl<'a> ShardView<'a> {
         statuses: &[&'a v1::GetStatusResponse],
         names: &'a BTreeMap<u64, &'a str>,
     ) -> ShardView<'a> {
-        let replicas = statuses.iter().filter_map(|answer| {
-            let mut all = answer.system.iter().chain(&answer.groups);
+        let replicas = statuses.iter().filter_map(|reply| {
+            let mut all = reply.system.iter().chain(&reply.groups);
             let status = all.find(|group| group.group == placement.shard)?;
-            let node = answer.node.as_ref()?;
+            let node = reply.node.as_ref()?;
             Some((node.node_id, Replica { node, status }))
         });
-        let answered = statuses.iter().filter_map(|answer| Some(answer.node.as_ref()?.node_id));
-        ShardView { placement, replicas: replicas.collect(), names, answered: answered.collect() }
+        let replied = statuses.iter().filter_map(|reply| Some(reply.node.as_ref()?.node_id));
+        ShardView { placement, replicas: replicas.collect(), names, replied: replied.collect() }
     }
 
     pub(super) fn health(&self) -> ShardHealth {
@@ -184,7 +184,7 @@ impl<'a> ShardView<'a> {
             .find(|(has, _)| self.count(self.current_voters(), *has) > 0)
             .map(|(has, text)| format!("{text} {}", self.nodes_with(*has)));
         let is_electing =
-            self.leader().is_none() && self.replicas.values().any(|one| !one.status.is_asleep);
+            self.leader().is_none() && self.replicas.values().any(|one| !one.status.is_hibernated);
         self.all_corrupt()
             .or(fault)
             .or_else(|| self.under_replication())
@@ -193,14 +193,14 @@ impl<'a> ShardView<'a> {
 
     fn all_corrupt(&self) -> Option<String> {
         let text = "every replica is corrupt; see docs/operations/vault-repair.md";
-        self.replicas.values().all(Replica::is_damaged).then(|| text.to_owned())
+        self.replicas.values().all(Replica::is_corrupt).then(|| text.to_owned())
     }
 
     /// Fewer voters than configured, apart from those on unreachable nodes.
     fn under_replication(&self) -> Option<String> {
         let voters = self.current_voters();
         let is_unreachable =
-            |node: &u64| self.names.contains_key(node) && !self.answered.contains(node);
+            |node: &u64| self.names.contains_key(node) && !self.replied.contains(node);
         let missing = voters.iter().filter(|node| !self.replicas.contains_key(node));
         let missing: Vec<u64> = missing.filter(|node| !is_unreachable(node)).copied().collect();
         if !missing.is_empty() {

@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ledger_proto::v1::write_stream_response::Result as Answer;
+use ledger_proto::v1::write_stream_response::Result as Reply;
 use ledger_proto::{method, v1};
 use ledger_types::ShardId;
 use parking_lot::Mutex;
@@ -216,7 +216,7 @@ async fn serve(guard: LinkGuard, shared: Arc<PipelineState>, node: Arc<Node>) {
                     shared.dispatch(entry);
                 }
             }
-            Err(StreamError::Refused) => shared.fall_back_to_unary(sent.into_iter().chain(waiting)),
+            Err(StreamError::Rejected) => shared.fall_back_to_unary(sent.into_iter().chain(waiting)),
             Err(StreamError::Failed(status)) => {
                 for entry in sent {
                     shared.failed(entry, &node, Failure::from_status(&status));
@@ -233,15 +233,15 @@ async fn serve(guard: LinkGuard, shared: Arc<PipelineState>, node: Arc<Node>) {
 /// Why a stream ended early.
 enum StreamError {
     /// The node is at its stream limit, or a proxy does not route the method. No write was read.
-    Refused,
+    Rejected,
     Failed(Status),
 }
 
 impl StreamError {
     fn of_opening(status: Status) -> StreamError {
-        let is_rejection = matches!(Failure::from_status(&status), Failure::Refused(_));
+        let is_rejection = matches!(Failure::from_status(&status), Failure::Rejected(_));
         match status.code() {
-            Code::ResourceExhausted | Code::Unimplemented if is_rejection => StreamError::Refused,
+            Code::ResourceExhausted | Code::Unimplemented if is_rejection => StreamError::Rejected,
             _ => StreamError::Failed(status),
         }
     }
@@ -258,7 +258,7 @@ async fn one_stream(
     let mut opening = pin!(opening);
     let mut ticker = tokio::time::interval(POLL_INTERVAL);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut answers = loop {
+    let mut replies = loop {
         tokio::select! {
             opened = &mut opening => break opened.map_err(StreamError::of_opening)?.into_inner(),
             _ = ticker.tick() => {
@@ -270,11 +270,11 @@ async fn one_stream(
             }
         }
     };
-    shared.transport.nodes().answered(node);
+    shared.transport.nodes().replied(node);
     let mut last_used = Instant::now();
     loop {
         tokio::select! {
-            message = answers.message() => match message.map_err(StreamError::Failed)? {
+            message = replies.message() => match message.map_err(StreamError::Failed)? {
                 Some(message) => handle_response(message, link, shared, node),
                 None => return Ok(()),
             },
@@ -306,9 +306,9 @@ fn handle_response(
         shared.transport.leaders().learn(route, shard, message.leader_address.as_deref());
     }
     match message.result {
-        Some(Answer::Answer(answer)) => entry.answered(answer),
-        Some(Answer::Refusal(refusal)) => {
-            shared.failed(entry, node, Failure::refused(ServerError::from_rejection(refusal)));
+        Some(Reply::Reply(reply)) => entry.replied(reply),
+        Some(Reply::Rejection(rejection)) => {
+            shared.failed(entry, node, Failure::rejected(ServerError::from_rejection(rejection)));
         }
         None => {
             shared.failed(entry, node, Failure::Broken("received an empty response".to_owned()))

@@ -22,7 +22,7 @@ pub(crate) enum Failure {
     Broken(String),
     TimedOut,
     /// The node responded with an error.
-    Refused(Box<ServerError>),
+    Rejected(Box<ServerError>),
 }
 
 impl From<Status> for Failure {
@@ -63,26 +63,26 @@ impl Failure {
         if local {
             return Failure::Broken(text);
         }
-        Failure::refused(ServerError::from_status(status))
+        Failure::rejected(ServerError::from_status(status))
     }
 
     /// Classifies a server error, including one for a single request on a stream.
-    pub(crate) fn refused(error: ServerError) -> Failure {
+    pub(crate) fn rejected(error: ServerError) -> Failure {
         match (error.code, &error.reason) {
             // A timeout with a reason comes from a node, which guarantees that the request had no effect.
             (Code::DeadlineExceeded, Reason::Missing) => Failure::TimedOut,
-            _ => Failure::Refused(Box::new(error)),
+            _ => Failure::Rejected(Box::new(error)),
         }
     }
 
     /// The failure of another request on the same stream that had not been sent when the stream ended.
     pub(crate) fn before_sending(&self) -> Failure {
         match self {
-            Failure::Refused(error) if !self.may_have_happened() => Failure::Refused(error.clone()),
+            Failure::Rejected(error) if !self.may_have_happened() => Failure::Rejected(error.clone()),
             Failure::NotConnected(message) | Failure::Broken(message) => {
                 Failure::NotConnected(message.clone())
             }
-            Failure::Refused(error) => Failure::NotConnected(error.to_string()),
+            Failure::Rejected(error) => Failure::NotConnected(error.to_string()),
             Failure::TimedOut => Failure::NotConnected("timed out opening the stream".into()),
         }
     }
@@ -94,7 +94,7 @@ impl Failure {
             Failure::Broken(_) | Failure::TimedOut => true,
             // A node reports an unknown outcome explicitly. An error without a reason comes from a proxy, which cannot
             // know the outcome.
-            Failure::Refused(error) => match error.reason {
+            Failure::Rejected(error) => match error.reason {
                 Reason::OutcomeUnknown => true,
                 Reason::Missing => matches!(
                     error.code,
@@ -109,7 +109,7 @@ impl Failure {
     pub(crate) fn is_node_failure(&self) -> bool {
         match self {
             Failure::NotConnected(_) | Failure::Broken(_) | Failure::TimedOut => true,
-            Failure::Refused(error) => {
+            Failure::Rejected(error) => {
                 matches!(error.reason, Reason::NotReady | Reason::Draining)
             }
         }
@@ -117,7 +117,7 @@ impl Failure {
 
     /// True if a node gave a reason other than a timeout.
     pub(crate) fn has_server_reason(&self) -> bool {
-        matches!(self, Failure::Refused(error) if error.reason != Reason::DeadlineExceeded)
+        matches!(self, Failure::Rejected(error) if error.reason != Reason::DeadlineExceeded)
     }
 
     /// What to do next, for a call with this effect.
@@ -125,15 +125,15 @@ impl Failure {
         if self.may_have_happened() && effect == Effect::WritesEachTime {
             return NextStep::GiveUp;
         }
-        let Failure::Refused(error) = self else { return NextStep::Elsewhere };
-        let asked = error.retry_after;
+        let Failure::Rejected(error) = self else { return NextStep::Elsewhere };
+        let requested = error.retry_after;
         match (&error.reason, error.code) {
             (Reason::NotLeader, _) => match error.leader_address() {
                 Some(address) => NextStep::Follow(address.to_owned()),
                 None => NextStep::Elsewhere,
             },
             (Reason::NoLeader | Reason::WrongShard, _) => {
-                asked.map_or(NextStep::Elsewhere, NextStep::After)
+                requested.map_or(NextStep::Elsewhere, NextStep::After)
             }
             (
                 Reason::NotReady
@@ -142,8 +142,8 @@ impl Failure {
                 | Reason::DeadlineExceeded,
                 _,
             ) => NextStep::Elsewhere,
-            (_, Code::ResourceExhausted) => asked.map_or(NextStep::GiveUp, NextStep::After),
-            (_, Code::Unavailable) => asked.map_or(NextStep::Elsewhere, NextStep::After),
+            (_, Code::ResourceExhausted) => requested.map_or(NextStep::GiveUp, NextStep::After),
+            (_, Code::Unavailable) => requested.map_or(NextStep::Elsewhere, NextStep::After),
             (Reason::Missing, Code::Unknown | Code::Cancelled) => NextStep::Elsewhere,
             _ => NextStep::GiveUp,
         }
@@ -157,7 +157,7 @@ impl Failure {
             Failure::NotConnected(message) => unreachable(format!("failed to connect: {message}")),
             Failure::Broken(message) => unreachable(format!("connection lost: {message}")),
             Failure::TimedOut => unreachable("request timed out".to_owned()),
-            Failure::Refused(error) => ClientError::Server(error),
+            Failure::Rejected(error) => ClientError::Server(error),
         }
     }
 }
@@ -190,7 +190,7 @@ mod tests {
 
     use super::*;
 
-    fn refusal(code: Code, reason: &str, retry_after_ms: Option<u64>) -> Failure {
+    fn rejection(code: Code, reason: &str, retry_after_ms: Option<u64>) -> Failure {
         let mut details = ErrorDetails::new();
         let metadata = [("leader_address".to_owned(), "n2:50051".to_owned())];
         details.set_error_info(reason, "ledger.v1", metadata);
@@ -204,28 +204,28 @@ mod tests {
     fn next_step_retries_only_transient_errors() {
         let reads = |failure: Failure| failure.next(Effect::Reads);
         let follow = NextStep::Follow("n2:50051".to_owned());
-        assert_eq!(reads(refusal(Code::Unavailable, "NOT_LEADER", Some(50))), follow);
+        assert_eq!(reads(rejection(Code::Unavailable, "NOT_LEADER", Some(50))), follow);
         let wait = NextStep::After(Duration::from_millis(30));
-        assert_eq!(reads(refusal(Code::ResourceExhausted, "OVERLOADED", Some(30))), wait);
-        assert_eq!(reads(refusal(Code::Unavailable, "NO_LEADER", Some(30))), wait);
-        let too_large = refusal(Code::ResourceExhausted, "ANSWER_TOO_LARGE", None);
+        assert_eq!(reads(rejection(Code::ResourceExhausted, "OVERLOADED", Some(30))), wait);
+        assert_eq!(reads(rejection(Code::Unavailable, "NO_LEADER", Some(30))), wait);
+        let too_large = rejection(Code::ResourceExhausted, "ANSWER_TOO_LARGE", None);
         assert_eq!(reads(too_large), NextStep::GiveUp);
-        assert_eq!(reads(refusal(Code::NotFound, "VAULT_NOT_FOUND", None)), NextStep::GiveUp);
-        assert_eq!(reads(refusal(Code::Unavailable, "DRAINING", None)), NextStep::Elsewhere);
+        assert_eq!(reads(rejection(Code::NotFound, "VAULT_NOT_FOUND", None)), NextStep::GiveUp);
+        assert_eq!(reads(rejection(Code::Unavailable, "DRAINING", None)), NextStep::Elsewhere);
     }
 
     #[test]
     fn unknown_outcome_is_retried_only_for_idempotent_writes() {
-        let unknown = refusal(Code::Unknown, "OUTCOME_UNKNOWN", None);
+        let unknown = rejection(Code::Unknown, "OUTCOME_UNKNOWN", None);
         assert!(unknown.may_have_happened());
         assert_eq!(unknown.next(Effect::WritesOnce), NextStep::Elsewhere);
         assert_eq!(unknown.next(Effect::WritesEachTime), NextStep::GiveUp);
-        let late = refusal(Code::DeadlineExceeded, "DEADLINE_EXCEEDED", None);
+        let late = rejection(Code::DeadlineExceeded, "DEADLINE_EXCEEDED", None);
         assert!(!late.may_have_happened());
         let dropped_on_the_way = Failure::from_status(&Status::deadline_exceeded("late"));
         assert!(dropped_on_the_way.may_have_happened());
-        let refused = refusal(Code::Unavailable, "NOT_LEADER", None);
-        assert!(!refused.may_have_happened());
+        let rejected = rejection(Code::Unavailable, "NOT_LEADER", None);
+        assert!(!rejected.may_have_happened());
         let from_a_proxy = Failure::from_status(&Status::unavailable("upstream"));
         assert!(from_a_proxy.may_have_happened());
         assert_eq!(from_a_proxy.next(Effect::WritesEachTime), NextStep::GiveUp);

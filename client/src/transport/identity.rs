@@ -7,7 +7,7 @@ use std::fmt;
 use std::path::Path;
 
 use ledger_proto::convert::ids::{CLIENT_SECRET, GUARD_LEN, guarded_client};
-use ledger_types::limits::{ANSWER_BYTES_MAX, CLIENT_ID_BYTES_MAX};
+use ledger_types::limits::{RESPONSE_BYTES_MAX, CLIENT_ID_BYTES_MAX};
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 
 use crate::config::{ClientConfig, ClientGuard};
@@ -81,7 +81,7 @@ impl Identity {
 
     /// Adds the client's secret and maximum response size to the request metadata.
     pub(crate) fn introduce(&self, metadata: &mut MetadataMap) {
-        metadata.insert(RESPONSE_BYTES, AsciiMetadataValue::from(ANSWER_BYTES_MAX));
+        metadata.insert(RESPONSE_BYTES, AsciiMetadataValue::from(RESPONSE_BYTES_MAX));
         if let Some(secret) = &self.secret {
             metadata.insert(CLIENT_SECRET, secret.clone());
         }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ledger_proto::method::{BoundedCodec, BoundedMessage, EncodedCodec, Method};
-use ledger_types::limits::ANSWER_BYTES_MAX;
+use ledger_types::limits::RESPONSE_BYTES_MAX;
 use parking_lot::RwLock;
 use prost::Message;
 use tokio_stream::Stream;
@@ -114,7 +114,7 @@ impl Node {
     async fn ready(&self) -> Result<Grpc<Channel>, Status> {
         let rotation = self.rotation.fetch_add(1, Ordering::Relaxed);
         let channel = self.channels[rotation % self.channels.len()].clone();
-        let mut transport = Grpc::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
+        let mut transport = Grpc::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
         let ready = transport.ready().await;
         ready.map_err(|error| Status::from_error(Box::new(error)))?;
         Ok(transport)
@@ -283,7 +283,7 @@ impl Nodes {
     }
 
     /// Records that the node responded, and resets its backoff.
-    pub(crate) fn answered(&self, node: &Node) {
+    pub(crate) fn replied(&self, node: &Node) {
         if !node.has_responded() {
             node.has_responded.store(true, Ordering::Relaxed);
         }
@@ -366,22 +366,22 @@ mod tests {
 
     #[test]
     fn tls_requires_ca_certificates() {
-        let refused = |config: &ClientConfig| {
+        let rejected = |config: &ClientConfig| {
             let identity = Arc::new(Identity::new(config).unwrap());
             Nodes::new(config, &identity).unwrap_err().to_string()
         };
         let mut config = ClientConfig::new(vec!["https://127.0.0.1:1".to_owned()]);
-        assert!(refused(&config).contains("needs tls_dir"));
+        assert!(rejected(&config).contains("needs tls_dir"));
         let directory = tempfile::tempdir().unwrap();
         config.tls_dir = Some(directory.path().to_owned());
-        assert!(refused(&config).contains("ca.crt: "));
+        assert!(rejected(&config).contains("ca.crt: "));
     }
 
     #[tokio::test]
     async fn full_pool_evicts_nodes_that_never_responded() {
         let nodes = nodes(&["127.0.0.1:1"]);
         let reached = nodes.get_or_add("127.0.0.1:2").unwrap();
-        nodes.answered(&reached);
+        nodes.replied(&reached);
         for port in 3..=NODES_MAX + 2 {
             assert!(nodes.get_or_add(&format!("127.0.0.1:{port}")).is_some(), "{port}");
         }
@@ -399,7 +399,7 @@ mod tests {
             assert_eq!(nodes.next(None, false).address(), "127.0.0.1:2");
             assert_eq!(nodes.next(Some("127.0.0.1:2"), false).address(), "127.0.0.1:1");
         }
-        nodes.answered(&down);
+        nodes.replied(&down);
         let seen = [(); 2].map(|()| nodes.next(None, false).address().to_owned());
         assert!(seen.contains(&"127.0.0.1:1".to_owned()), "{seen:?}");
         for _ in 0..4 {

@@ -42,7 +42,7 @@ impl CallKind {
 /// A response, and whether earlier attempts may still take effect.
 #[derive(Debug)]
 pub(crate) struct CallResponse<R> {
-    pub(crate) answer: R,
+    pub(crate) reply: R,
     /// An earlier attempt of the call may have been executed, or may still be.
     pub(crate) earlier_may_commit: bool,
 }

@@ -21,7 +21,7 @@ pub(crate) trait ProofRequest: Send + Sync {
     /// The encoded response with its proof.
     type Proof: Send + Sync;
     /// The verified content of the response.
-    type Answer: Send;
+    type Reply: Send;
 
     /// Sends the request, given the known checkpoint of the log.
     fn fetch(
@@ -38,13 +38,13 @@ pub(crate) trait ProofRequest: Send + Sync {
         origin: &Origin,
         trust: &Trust<'_>,
         known: Option<&VerifiedCheckpoint>,
-    ) -> Result<ProvedResponse<Self::Answer>, VerifyError>;
+    ) -> Result<ProvedResponse<Self::Reply>, VerifyError>;
 }
 
 /// A verified response.
 #[derive(Debug)]
 pub(crate) struct ProvedResponse<A> {
-    pub(crate) answer: A,
+    pub(crate) reply: A,
     /// The checkpoint that the response was verified against. Must be stored before the response is returned.
     pub(crate) checkpoint: VerifiedCheckpoint,
 }
@@ -109,7 +109,7 @@ impl<'a> KeyReadRequest<'a> {
 
 impl ProofRequest for KeyReadRequest<'_> {
     type Proof = Vec<u8>;
-    type Answer = (VerifiedRead, VerifiedReadResult);
+    type Reply = (VerifiedRead, VerifiedReadResult);
 
     async fn fetch(
         &self,
@@ -147,7 +147,7 @@ impl ProofRequest for KeyReadRequest<'_> {
         let request = ReadRequest { origin, at, keys: self.keys };
         let proved = read.verify(&request, trust, known)?;
         let checkpoint = proved.block.checkpoint.clone();
-        Ok(ProvedResponse { answer: (read, proved), checkpoint })
+        Ok(ProvedResponse { reply: (read, proved), checkpoint })
     }
 }
 

@@ -162,7 +162,7 @@ async fn bundle_chain(
 fn followed(bundle: &TrustBundle, link: &[u8]) -> Result<TrustBundle, ClientError> {
     let link = VerifiedRead::decode(link).map_err(VerificationError::MalformedBundle)?;
     let next = follow_link(bundle, &link);
-    Ok(next.map_err(VerificationError::Refused)?)
+    Ok(next.map_err(VerificationError::Rejected)?)
 }
 
 /// Checks that the chain contains the pinned bundle.
@@ -182,11 +182,11 @@ fn check_continues(pinned: &TrustBundle, chain: &[TrustBundle]) -> Result<(), Ve
 /// Reads a bundle file; `None` if it does not exist.
 pub fn read_bundle(path: &Path) -> Result<Option<TrustBundle>, ClientError> {
     let Some(bytes) = read_bounded(path)? else { return Ok(None) };
-    let damaged = |error: DecodeError| ClientError::StateCorrupt {
+    let corrupt = |error: DecodeError| ClientError::StateCorrupt {
         path: path.to_owned(),
         what: error.to_string(),
     };
-    TrustBundle::decode(&bytes).map(Some).map_err(damaged)
+    TrustBundle::decode(&bytes).map(Some).map_err(corrupt)
 }
 
 /// Creates or atomically replaces a bundle file, with mode 0600.

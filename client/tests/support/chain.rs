@@ -101,7 +101,7 @@ pub fn verifying(address: &str, state: &Path, trust: &TrustBundle) -> ClientConf
 
 /// Makes `node` return these bundles or links to clients that request those after sequence number `after`.
 pub fn show_bundles(node: &Node, after: u64, bundles: Vec<Vec<u8>>) {
-    node.bundles.answer(move |_, request| {
+    node.bundles.reply(move |_, request| {
         let bundles = if request.from_sequence == after { bundles.clone() } else { Vec::new() };
         Ok(v1::GetTrustBundleResponse { bundles, voter_sets: Vec::new() })
     });
@@ -136,7 +136,7 @@ pub struct Log {
 
 impl Log {
     pub fn new(vault: VaultRef) -> Log {
-        let vault = Vault::founded(vault, SHARD.0, (began() - 100) * 1_000_000_000);
+        let vault = Vault::bootstrapped(vault, SHARD.0, (began() - 100) * 1_000_000_000);
         let past = vec![vault.rows.clone()];
         Log { vault, past, signed_by: 1, outcome_reported: None, cosigned_by: Vec::new() }
     }
@@ -356,7 +356,7 @@ impl Cluster {
         let nodes = &places.iter().map(|(number, _)| *number).collect::<Vec<_>>()[..];
         let mut system = Log::new(VaultRef::SYSTEM);
         let replica = |&number: &u8| {
-            ShardReplica::founding(NodeId(number.into()), ReplicaId(7 + u64::from(number)))
+            ShardReplica::bootstrapping(NodeId(number.into()), ReplicaId(7 + u64::from(number)))
         };
         let replicas = nodes.iter().map(replica).collect();
         let shard = ShardEntity { id: SHARD, epoch: 1, replicas };
@@ -403,13 +403,13 @@ impl Cluster {
     /// Makes `node` serve honest responses from this cluster.
     pub fn serve(self: &Arc<Cluster>, node: &Node) {
         let cluster = self.clone();
-        node.verified.answer(move |_, request| Ok(cluster.answer(request)));
+        node.verified.reply(move |_, request| Ok(cluster.reply(request)));
         let cluster = self.clone();
-        node.receipts.answer(move |_, request| Ok(cluster.receipt(request)));
+        node.receipts.reply(move |_, request| Ok(cluster.receipt(request)));
         let cluster = self.clone();
-        node.growths.answer(move |_, request| Ok(cluster.consistency(request)));
+        node.growths.reply(move |_, request| Ok(cluster.consistency(request)));
         let cluster = self.clone();
-        node.lists.answer(move |_, request| Ok(cluster.list(request)));
+        node.lists.reply(move |_, request| Ok(cluster.list(request)));
         show_bundles(node, 0, vec![bundle().encode()]);
     }
 
@@ -452,8 +452,8 @@ impl Cluster {
         let prefix = lists::list_of(request.list.clone()).unwrap().prefix();
         let items = if request.limit == 0 { 100 } else { request.limit as usize };
         let token = (!request.page_token.is_empty()).then(|| {
-            let (asked, token) = request.page_token.split_once('/').unwrap();
-            assert_eq!(asked, format!("{:?}", request.at_height), "tokens are of one height");
+            let (requested, token) = request.page_token.split_once('/').unwrap();
+            assert_eq!(requested, format!("{:?}", request.at_height), "tokens are of one height");
             let (height, kept) = token.split_once('/').unwrap();
             (height.parse::<u64>().unwrap(), kept.as_bytes().to_vec())
         });
@@ -488,12 +488,12 @@ impl Cluster {
     pub fn serve_blocks(self: &Arc<Cluster>, node: &Node) {
         self.serve(node);
         let cluster = self.clone();
-        node.tips.answer(move |_, _| Ok(cluster.vault.lock().tip()));
+        node.tips.reply(move |_, _| Ok(cluster.vault.lock().tip()));
         let cluster = self.clone();
-        node.block_ranges.answer(move |_, request| Ok(cluster.range(request)));
+        node.block_ranges.reply(move |_, request| Ok(cluster.range(request)));
         let cluster = self.clone();
-        node.entities.answer(move |_, _| Ok(cluster.vault.lock().entities()));
-        node.relationships.answer(|_, _| Ok(v1::ListRelationshipsResponse::default()));
+        node.entities.reply(move |_, _| Ok(cluster.vault.lock().entities()));
+        node.relationships.reply(|_, _| Ok(v1::ListRelationshipsResponse::default()));
     }
 
     /// At most two of the requested blocks, so that a range always takes several responses.
@@ -509,7 +509,7 @@ impl Cluster {
         v1::GetBlockRangeResponse { blocks, current_tip }
     }
 
-    pub fn answer(&self, request: &v1::VerifiedGetRequest) -> v1::VerifiedGetResponse {
+    pub fn reply(&self, request: &v1::VerifiedGetRequest) -> v1::VerifiedGetResponse {
         let keys = reads::verified_keys(&request.keys).unwrap();
         let log = self.log(request.namespace_id, request.vault_id);
         let read = log.read_at(&keys, request.at_height, request.known_size);

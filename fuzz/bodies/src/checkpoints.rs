@@ -6,7 +6,7 @@ use crate::{DecodeOutcome, canonical, trust};
 
 /// Fuzzes the parsing of a checkpoint's text.
 pub(crate) fn checkpoint(input: &[u8]) -> DecodeOutcome {
-    let Ok(text) = std::str::from_utf8(input) else { return DecodeOutcome::Refused };
+    let Ok(text) = std::str::from_utf8(input) else { return DecodeOutcome::Rejected };
     if let Ok(origin) = Origin::parse(text.trim_end_matches('\n')) {
         assert_eq!(
             origin.to_string(),
@@ -38,6 +38,6 @@ pub(crate) fn rows(input: &[u8]) -> DecodeOutcome {
     match input.split_first() {
         Some((0, row)) => canonical(row, VerifiedCheckpoint::decode, VerifiedCheckpoint::encode),
         Some((1, row)) => canonical(row, LastSignState::decode, LastSignState::encode),
-        _ => DecodeOutcome::Refused,
+        _ => DecodeOutcome::Rejected,
     }
 }

@@ -52,7 +52,7 @@ pub(crate) fn sequence(input: &[u8]) -> DecodeOutcome {
     }
     node.restart();
     match properties::check(&mut node) {
-        0 => DecodeOutcome::Refused,
+        0 => DecodeOutcome::Rejected,
         _ => DecodeOutcome::Accepted,
     }
 }

@@ -23,7 +23,7 @@ pub enum DecodeOutcome {
     /// The input was decoded.
     Accepted,
     /// A typed error was returned.
-    Refused,
+    Rejected,
 }
 
 /// One decoder, or a few related ones.
@@ -97,7 +97,7 @@ where
         }
         Err(error) => {
             assert!(!error.to_string().is_empty(), "error message is empty");
-            DecodeOutcome::Refused
+            DecodeOutcome::Rejected
         }
     }
 }

@@ -24,7 +24,7 @@ pub(crate) fn transaction(input: &[u8]) -> DecodeOutcome {
 /// An entry's data with all its commands and their bodies. Accepted only if all of them are valid.
 pub(crate) fn entry(input: &[u8]) -> DecodeOutcome {
     let time_ns = proposal_time_ns(input);
-    let Ok(entry) = EntryData::decode(input) else { return DecodeOutcome::Refused };
+    let Ok(entry) = EntryData::decode(input) else { return DecodeOutcome::Rejected };
     assert_eq!(time_ns, Some(entry.time_ns), "proposal_time_ns differs from the decoded time");
     if entry.feature_level == FEATURE_LEVEL {
         let mut builder = EntryBuilder::new(entry.proposer, entry.time_ns)
@@ -38,8 +38,8 @@ pub(crate) fn entry(input: &[u8]) -> DecodeOutcome {
     let mut outcome = DecodeOutcome::Accepted;
     for command in &entry.commands {
         assert_eq!(Command::decode(&command.encode()), Ok(*command), "command does not round-trip");
-        if body(command) == DecodeOutcome::Refused {
-            outcome = DecodeOutcome::Refused;
+        if body(command) == DecodeOutcome::Rejected {
+            outcome = DecodeOutcome::Rejected;
         }
     }
     let is_admitted = check_entry_data(input, FEATURE_LEVEL).is_ok();
@@ -50,7 +50,7 @@ pub(crate) fn entry(input: &[u8]) -> DecodeOutcome {
     // An entry at an earlier feature level may decode and still be rejected for containing newer commands.
     let is_of_today = entry.feature_level == FEATURE_LEVEL && entry.time_ns >> 63 == 0;
     assert!(
-        is_admitted || !is_of_today || outcome == DecodeOutcome::Refused,
+        is_admitted || !is_of_today || outcome == DecodeOutcome::Rejected,
         "rejected an entry that decodes"
     );
     outcome
@@ -58,7 +58,7 @@ pub(crate) fn entry(input: &[u8]) -> DecodeOutcome {
 
 fn body(command: &Command<'_>) -> DecodeOutcome {
     let (Some(kind), body) = (CommandKind::from_code(command.kind), command.body) else {
-        return DecodeOutcome::Refused;
+        return DecodeOutcome::Rejected;
     };
     match kind {
         CommandKind::Write => canonical(body, WriteCommand::decode, WriteCommand::encode),

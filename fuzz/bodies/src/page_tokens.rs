@@ -15,6 +15,6 @@ pub(crate) fn page_token(input: &[u8]) -> DecodeOutcome {
             assert_eq!(sealed, input, "page token encoding is not canonical");
             DecodeOutcome::Accepted
         }
-        None => DecodeOutcome::Refused,
+        None => DecodeOutcome::Rejected,
     }
 }

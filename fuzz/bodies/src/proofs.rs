@@ -31,10 +31,10 @@ pub(crate) fn key_proof(input: &[u8]) -> DecodeOutcome {
 /// A proof of a list or one of its pages, preceded by its root and its prefix (length in one byte). Also verified: as
 /// given, and under an impossible root.
 pub(crate) fn list_proof(input: &[u8]) -> DecodeOutcome {
-    let Some((root, rest)) = input.split_first_chunk() else { return DecodeOutcome::Refused };
-    let Some((&len, rest)) = rest.split_first() else { return DecodeOutcome::Refused };
+    let Some((root, rest)) = input.split_first_chunk() else { return DecodeOutcome::Rejected };
+    let Some((&len, rest)) = rest.split_first() else { return DecodeOutcome::Rejected };
     let Some((prefix, bytes)) = rest.split_at_checked(usize::from(len)) else {
-        return DecodeOutcome::Refused;
+        return DecodeOutcome::Rejected;
     };
     let outcome = canonical(bytes, ListProof::decode, ListProof::encode);
     let Ok(proof) = ListProof::decode(bytes) else { return outcome };
@@ -77,9 +77,9 @@ pub(crate) fn verified_read(input: &[u8]) -> DecodeOutcome {
             [ReadHeight::Latest { min_height: 0 }, ReadHeight::Height(read.block.header.height)]
         {
             let request = ReadRequest { origin: &origin, at, keys: &keys };
-            if let Ok(answer) = read.verify(&request, &trust, None) {
-                assert_eq!(answer.values.len(), keys.len(), "one value for each key");
-                assert_eq!(answer.block.header, read.block.header, "the header that was sent");
+            if let Ok(reply) = read.verify(&request, &trust, None) {
+                assert_eq!(reply.values.len(), keys.len(), "one value for each key");
+                assert_eq!(reply.block.header, read.block.header, "the header that was sent");
             }
         }
     }
@@ -106,8 +106,8 @@ pub(crate) fn verified_list(input: &[u8]) -> DecodeOutcome {
         for len in [1, first.len() / 2, first.len()] {
             let prefix = &first[..len.min(first.len())];
             let at = ReadHeight::Height(list.block.header.height);
-            let question = ListReadRequest { origin: &origin, at, prefix };
-            if let Ok((progress, items)) = list.verify(&question, &trust, None) {
+            let probe = ListReadRequest { origin: &origin, at, prefix };
+            if let Ok((progress, items)) = list.verify(&probe, &trust, None) {
                 assert!(items.len() <= list.page.values.len(), "no item without its value");
                 assert_eq!(progress.block().header, list.block.header, "the header that was sent");
             }
@@ -155,14 +155,14 @@ impl TreeStore for OnePage<'_> {
 /// A page of a state tree, preceded by the anchor that leads to it (length in one byte). The tree must detect any
 /// error, even a page that contains itself.
 pub(crate) fn tree_page(input: &[u8]) -> DecodeOutcome {
-    let Some((&len, rest)) = input.split_first() else { return DecodeOutcome::Refused };
+    let Some((&len, rest)) = input.split_first() else { return DecodeOutcome::Rejected };
     let Some((anchor, page)) = rest.split_at_checked(usize::from(len)) else {
-        return DecodeOutcome::Refused;
+        return DecodeOutcome::Rejected;
     };
     let outcome = canonical(anchor, TreeAnchor::decode, TreeAnchor::encode);
     let Ok(anchor) = TreeAnchor::decode(anchor) else { return outcome };
     let store = OnePage { page, pages_read: Cell::new(0) };
-    let mut found = DecodeOutcome::Refused;
+    let mut found = DecodeOutcome::Rejected;
     for key in [&[0][..], &[1, b'k'], &[2, 0xFF, 0xFF]] {
         let mut tree = StateTree::open(&anchor);
         // Without leaves no proof is complete, but a traversal that gets through all pages is reported as corrupt rows.

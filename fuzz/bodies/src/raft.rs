@@ -124,7 +124,7 @@ impl Cluster {
                 node.log.insert(entry.index, entry.clone());
             }
         }
-        node.answer(&effects);
+        node.reply(&effects);
         self.network.extend(effects.messages);
     }
 
@@ -192,7 +192,7 @@ impl Cluster {
 
 impl Node {
     /// Reports to the core that its effects were executed.
-    fn answer(&mut self, effects: &Effects) {
+    fn reply(&mut self, effects: &Effects) {
         let shard = RAFT_SHARD;
         let written = effects.persist.iter().map(|persist| persist.ready);
         let installed = effects.installs.iter().map(|install| install.ready);
@@ -237,7 +237,7 @@ pub(crate) fn raft_messages(input: &[u8]) -> DecodeOutcome {
     if rest.is_empty() && !input.is_empty() {
         DecodeOutcome::Accepted
     } else {
-        DecodeOutcome::Refused
+        DecodeOutcome::Rejected
     }
 }
 
@@ -245,12 +245,12 @@ pub(crate) fn raft_messages(input: &[u8]) -> DecodeOutcome {
 /// elected. Accepted if the entry is then in the log, which is allowed only if apply can decode all of it. The shard
 /// continues as under [`raft_messages`], even if the entry is committed.
 pub(crate) fn appended_entry(input: &[u8]) -> DecodeOutcome {
-    let Some((&kind, data)) = input.split_first() else { return DecodeOutcome::Refused };
+    let Some((&kind, data)) = input.split_first() else { return DecodeOutcome::Rejected };
     let (code, kind) = match EntryKind::from_code(kind) {
         Some(EntryKind::Normal) => (0, EntryKind::Normal),
         Some(EntryKind::ConfChange) => (1, EntryKind::ConfChange),
         Some(EntryKind::ConfChangeV2) => (2, EntryKind::ConfChangeV2),
-        None => return DecodeOutcome::Refused,
+        None => return DecodeOutcome::Rejected,
     };
     let mut cluster = Cluster::led_by_1();
     let last = cluster.nodes[2].log.last_key_value().map(|(_, entry)| (entry.index, entry.term));
@@ -264,7 +264,7 @@ pub(crate) fn appended_entry(input: &[u8]) -> DecodeOutcome {
     cluster.send(from, to, append.encode_to_vec());
     cluster.step(to);
     let logged = cluster.nodes[2].log.get(&index).filter(|entry| entry.term == term);
-    let outcome = if logged.is_some() { DecodeOutcome::Accepted } else { DecodeOutcome::Refused };
+    let outcome = if logged.is_some() { DecodeOutcome::Accepted } else { DecodeOutcome::Rejected };
     if kind == EntryKind::Normal && !data.is_empty() {
         assert!(outcome != DecodeOutcome::Accepted || log::entry(data) == DecodeOutcome::Accepted);
     }

@@ -13,7 +13,7 @@ use crate::{DecodeOutcome, canonical};
 
 /// The value of a row. The first byte selects the kind.
 pub(crate) fn rows(input: &[u8]) -> DecodeOutcome {
-    let Some((kind, value)) = input.split_first() else { return DecodeOutcome::Refused };
+    let Some((kind, value)) = input.split_first() else { return DecodeOutcome::Rejected };
     match kind {
         0 => canonical(value, ClientRow::decode, ClientRow::encode),
         1 => canonical(value, SessionRow::decode, SessionRow::encode),
@@ -27,12 +27,12 @@ pub(crate) fn rows(input: &[u8]) -> DecodeOutcome {
         9 => canonical(value, Record::decode, |record| record.encode().to_vec()),
         10 => canonical(value, Descriptor::decode, Descriptor::encode),
         11 => keys(value),
-        _ => DecodeOutcome::Refused,
+        _ => DecodeOutcome::Rejected,
     }
 }
 
 fn body(value: &[u8]) -> DecodeOutcome {
-    let Ok(transactions) = decode_body(value) else { return DecodeOutcome::Refused };
+    let Ok(transactions) = decode_body(value) else { return DecodeOutcome::Rejected };
     let owned: Vec<Vec<u8>> = transactions.iter().map(|bytes| bytes.to_vec()).collect();
     assert_eq!(encode_body(&owned), value, "accepted a non-canonical block body encoding");
     DecodeOutcome::Accepted
@@ -52,12 +52,12 @@ fn keys(key: &[u8]) -> DecodeOutcome {
     if shard.is_some() || vault.is_some() {
         DecodeOutcome::Accepted
     } else {
-        DecodeOutcome::Refused
+        DecodeOutcome::Rejected
     }
 }
 
 pub(crate) fn state_key(input: &[u8]) -> DecodeOutcome {
-    let Some(key) = StateKey::from_bytes(input) else { return DecodeOutcome::Refused };
+    let Some(key) = StateKey::from_bytes(input) else { return DecodeOutcome::Rejected };
     assert_eq!(key.as_bytes(), input, "a key is its bytes");
     assert_eq!(
         StateKey::from_bytes(key.as_bytes()).as_ref(),

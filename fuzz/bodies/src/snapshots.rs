@@ -22,7 +22,7 @@ pub(crate) fn records(input: &[u8]) -> DecodeOutcome {
     for other in [len.saturating_sub(1), len + 1].into_iter().filter(|other| *other != len) {
         assert_eq!(
             read_records(input, other),
-            DecodeOutcome::Refused,
+            DecodeOutcome::Rejected,
             "accepted a file with the wrong length"
         );
     }
@@ -46,7 +46,7 @@ fn read_records(input: &[u8], len: u64) -> DecodeOutcome {
                 assert_eq!(written, input, "accepted a non-canonical record encoding");
                 return DecodeOutcome::Accepted;
             }
-            Err(KeyValueFault::Framing) => return DecodeOutcome::Refused,
+            Err(KeyValueFault::Framing) => return DecodeOutcome::Rejected,
             Err(KeyValueFault::Io(error)) => panic!("bytes in memory can be read: {error}"),
         }
     }

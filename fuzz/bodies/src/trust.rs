@@ -50,7 +50,7 @@ pub(crate) fn sample_signers() -> Vec<KnownSigner> {
 pub(crate) fn genesis(input: &[u8]) -> DecodeOutcome {
     let outcome = canonical(input, GenesisPromise::decode, GenesisPromise::encode);
     if let Ok(genesis) = GenesisPromise::decode(input) {
-        let numbers = genesis.numbered().map(|(node, _, founder)| (Some(node), founder.store));
+        let numbers = genesis.numbered().map(|(node, _, initial_member)| (Some(node), initial_member.store));
         for (node, store) in numbers {
             assert_eq!(
                 genesis.node_of(store),
@@ -106,7 +106,7 @@ fn entity<T: SystemEntity + PartialEq + std::fmt::Debug>(input: &[u8]) -> Decode
 
 /// The value of a `_system` entity. The first byte selects the kind.
 pub(crate) fn system_entity(input: &[u8]) -> DecodeOutcome {
-    let Some((kind, value)) = input.split_first() else { return DecodeOutcome::Refused };
+    let Some((kind, value)) = input.split_first() else { return DecodeOutcome::Rejected };
     match kind {
         0 => entity::<ClusterEntity>(value),
         1 => entity::<NamespaceEntity>(value),
@@ -126,6 +126,6 @@ pub(crate) fn system_entity(input: &[u8]) -> DecodeOutcome {
         }
         6 => entity::<TombstoneEntity>(value),
         7 => entity::<VaultEntity>(value),
-        _ => DecodeOutcome::Refused,
+        _ => DecodeOutcome::Rejected,
     }
 }

@@ -4,7 +4,7 @@
 
 use std::fmt::Debug;
 
-use ledger_proto::convert::snapshots::{FetchInput, Piece};
+use ledger_proto::convert::snapshots::{FetchInput, Fragment};
 use ledger_proto::convert::writes::WriteInput;
 use ledger_proto::convert::{ConvertError, block, ids, peers, reads};
 use ledger_proto::method::{BoundedMessage, ElementError, count_elements};
@@ -28,14 +28,14 @@ fn outcome<T>(result: Result<T, ConvertError>) -> DecodeOutcome {
         Err(error) => {
             assert!(!error.to_string().is_empty(), "error message is empty");
             assert!(!error.field().is_empty(), "an error names a field");
-            DecodeOutcome::Refused
+            DecodeOutcome::Rejected
         }
     }
 }
 
 /// A client request or its response. The first byte selects the type.
 pub(crate) fn client_requests(input: &[u8]) -> DecodeOutcome {
-    let Some((kind, message)) = input.split_first() else { return DecodeOutcome::Refused };
+    let Some((kind, message)) = input.split_first() else { return DecodeOutcome::Rejected };
     let read_message = match kind {
         0 => read(message).map(write_request),
         1 => read(message).map(|wire: v1::BatchWriteRequest| outcome(WriteInput::try_from(wire))),
@@ -47,7 +47,7 @@ pub(crate) fn client_requests(input: &[u8]) -> DecodeOutcome {
         7 => read(message).map(verified_get_request),
         _ => None,
     };
-    read_message.unwrap_or(DecodeOutcome::Refused)
+    read_message.unwrap_or(DecodeOutcome::Rejected)
 }
 
 fn write_request(wire: v1::WriteRequest) -> DecodeOutcome {
@@ -81,19 +81,19 @@ fn list_relationships(wire: v1::ListRelationshipsRequest) -> DecodeOutcome {
 
 /// A message between nodes. The first byte selects the type.
 pub(crate) fn peer_frames(input: &[u8]) -> DecodeOutcome {
-    let Some((kind, message)) = input.split_first() else { return DecodeOutcome::Refused };
+    let Some((kind, message)) = input.split_first() else { return DecodeOutcome::Rejected };
     let read_message = match kind {
         0 => read(message).map(frame),
         1 => read(message).map(hello),
         2 => read(message).map(fetch),
-        3 => read(message).map(piece),
+        3 => read(message).map(fragment),
         4 => read(message).map(|_: internal::DirectoryDelta| DecodeOutcome::Accepted),
         5 => read(message).map(|_: internal::FrameReply| DecodeOutcome::Accepted),
         6 => read(message).map(join),
         7 => read(message).map(propose),
         _ => None,
     };
-    read_message.unwrap_or(DecodeOutcome::Refused)
+    read_message.unwrap_or(DecodeOutcome::Rejected)
 }
 
 fn frame(wire: internal::Frame) -> DecodeOutcome {
@@ -101,7 +101,7 @@ fn frame(wire: internal::Frame) -> DecodeOutcome {
 }
 
 fn hello(wire: internal::HelloRequest) -> DecodeOutcome {
-    let Some(identity) = &wire.identity else { return DecodeOutcome::Refused };
+    let Some(identity) = &wire.identity else { return DecodeOutcome::Rejected };
     let cluster = peers::cluster("cluster_id", &identity.cluster_id);
     if let Ok(cluster) = &cluster {
         assert_eq!(
@@ -122,12 +122,12 @@ fn fetch(wire: internal::FetchRequest) -> DecodeOutcome {
     outcome(fetch)
 }
 
-fn piece(wire: internal::Chunk) -> DecodeOutcome {
-    let piece = Piece::try_from(wire.clone());
-    if let Ok(piece) = &piece {
-        assert_eq!(internal::Chunk::from(piece.clone()), wire, "chunk does not round-trip");
+fn fragment(wire: internal::Chunk) -> DecodeOutcome {
+    let fragment = Fragment::try_from(wire.clone());
+    if let Ok(fragment) = &fragment {
+        assert_eq!(internal::Chunk::from(fragment.clone()), wire, "chunk does not round-trip");
     }
-    outcome(piece)
+    outcome(fragment)
 }
 
 fn join(wire: internal::JoinRequest) -> DecodeOutcome {
@@ -142,7 +142,7 @@ fn propose(wire: internal::ProposeRequest) -> DecodeOutcome {
 
 /// The elements of a message, counted before it is decoded. The first byte selects the type.
 pub(crate) fn message_elements(input: &[u8]) -> DecodeOutcome {
-    let Some((kind, message)) = input.split_first() else { return DecodeOutcome::Refused };
+    let Some((kind, message)) = input.split_first() else { return DecodeOutcome::Rejected };
     match kind {
         0 => counted::<v1::WriteRequest>(message),
         1 => counted::<v1::BatchWriteRequest>(message),
@@ -150,7 +150,7 @@ pub(crate) fn message_elements(input: &[u8]) -> DecodeOutcome {
         3 => counted::<v1::WriteStreamResponse>(message),
         4 => counted::<v1::GetBlockRangeResponse>(message),
         5 => counted::<internal::Frame>(message),
-        _ => DecodeOutcome::Refused,
+        _ => DecodeOutcome::Rejected,
     }
 }
 
@@ -158,7 +158,7 @@ fn counted<M: Message + Default + BoundedMessage>(message: &[u8]) -> DecodeOutco
     let counted = count_elements(M::SHAPE, message, M::ELEMENTS_MAX);
     if let Err(ElementError::TooMany { .. }) = counted {
         // Skip decoding: the count exists to avoid decoding such messages.
-        return DecodeOutcome::Refused;
+        return DecodeOutcome::Rejected;
     }
     match (counted, M::decode(message)) {
         (Ok(elements), Ok(decoded)) => {
@@ -168,8 +168,8 @@ fn counted<M: Message + Default + BoundedMessage>(message: &[u8]) -> DecodeOutco
         }
         (Err(_), Ok(_)) => {
             assert!(message.iter().any(|byte| byte & 7 == 3), "only protobuf groups are rejected");
-            DecodeOutcome::Refused
+            DecodeOutcome::Rejected
         }
-        _ => DecodeOutcome::Refused,
+        _ => DecodeOutcome::Rejected,
     }
 }

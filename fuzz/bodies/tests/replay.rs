@@ -6,7 +6,7 @@
 //! The files are the output of earlier encoders and the fuzzer's findings. They are never regenerated.
 
 #[path = "replay/damage.rs"]
-mod damage;
+mod corruption;
 #[path = "replay/ends.rs"]
 mod ends;
 
@@ -71,18 +71,18 @@ fn corpus_files_satisfy_properties() {
     let _alone = alone();
     let mut bytes = 0;
     for target in TARGETS {
-        let (mut accepted, mut refused) = (0, 0);
+        let (mut accepted, mut rejected) = (0, 0);
         for (name, input) in files(target) {
             bytes += input.len() as u64;
             match run(target, &name, &input) {
                 Ok(DecodeOutcome::Accepted) => accepted += 1,
-                Ok(DecodeOutcome::Refused) => refused += 1,
+                Ok(DecodeOutcome::Rejected) => rejected += 1,
                 Err(broken) => panic!("{broken}"),
             }
         }
-        println!("{}: {accepted} accepted, {refused} refused", target.name);
+        println!("{}: {accepted} accepted, {rejected} refused", target.name);
         assert!(accepted > 0, "{}: the corpus has no valid input", target.name);
-        let is_known = !WITHOUT_VECTORS.contains(&target.name) || refused == 0;
+        let is_known = !WITHOUT_VECTORS.contains(&target.name) || rejected == 0;
         assert!(is_known, "{}: a previously stored encoding is now rejected", target.name);
     }
     assert!(bytes <= CORPUS_BYTES_MAX, "{bytes} bytes of corpora");
@@ -97,9 +97,9 @@ fn corpus_mutations_satisfy_properties() {
     for target in TARGETS.iter().filter(is_meant) {
         let (mut tried, mut still_accepted) = (0u64, 0u64);
         for (name, input) in files(target) {
-            for damaged in damage::all(target.name, &input) {
+            for corrupt in corruption::all(target.name, &input) {
                 tried += 1;
-                match run(target, &name, &damaged) {
+                match run(target, &name, &corrupt) {
                     Ok(outcome) => still_accepted += u64::from(outcome == DecodeOutcome::Accepted),
                     Err(what) => broken.push(what),
                 }
@@ -163,7 +163,7 @@ fn harness_detects_panics_and_excessive_allocation() {
     assert!(caught(|_| panic!("as decoders must not")));
     assert!(caught(|input| {
         let claimed = vec![7u8; BYTES_HELD_MAX + input.len()];
-        if claimed.last() == Some(&7) { DecodeOutcome::Accepted } else { DecodeOutcome::Refused }
+        if claimed.last() == Some(&7) { DecodeOutcome::Accepted } else { DecodeOutcome::Rejected }
     }));
-    assert!(!caught(|_| DecodeOutcome::Refused));
+    assert!(!caught(|_| DecodeOutcome::Rejected));
 }

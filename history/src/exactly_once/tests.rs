@@ -33,7 +33,7 @@ fn chain_with_all_acknowledged_writes_passes() {
         create("l", "b").at(0, 12).written(1),
         replace("k", "a", "c").at(11, 20).written(2),
         delete("k").at(21, 30).written(4),
-        create("l", "d").at(21, 25).refused(),
+        create("l", "d").at(21, 25).rejected(),
         set("k", "e").at(31, 0).failed(),
         set("k", "f").at(32, 0).unknown(),
         set("k", "g").at(33, 0).unknown(),
@@ -79,7 +79,7 @@ fn duplicate_write_is_detected() {
 fn rejected_write_in_chain_is_detected() {
     let writes = [(1, "k", "a")];
     assert_eq!(kind(&[set("k", "a").at(0, 0).failed()], &writes), "rejected write");
-    assert_eq!(kind(&[create("k", "a").at(0, 5).refused()], &writes), "rejected write");
+    assert_eq!(kind(&[create("k", "a").at(0, 5).rejected()], &writes), "rejected write");
 }
 
 #[test]

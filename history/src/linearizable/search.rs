@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::record::{Answer, Call, Operation, Outcome};
+use crate::record::{Reply, Call, Operation, Outcome};
 
 /// What a register holds: [`ABSENT`], [`UNSEEN`] or the number of a value.
 type RegisterValue = u32;
@@ -117,7 +117,7 @@ pub(super) fn steps(operations: &[&Operation]) -> Vec<Step> {
 /// The value that an operation's response or condition refers to.
 fn reported(operation: &Operation) -> Option<&[u8]> {
     match (&operation.call, &operation.outcome) {
-        (Call::Read, Outcome::Done { answer: Answer::Value(value), .. }) => value.as_deref(),
+        (Call::Read, Outcome::Done { reply: Reply::Value(value), .. }) => value.as_deref(),
         (Call::Replace { expected, .. }, _) => Some(expected),
         _ => None,
     }
@@ -126,7 +126,7 @@ fn reported(operation: &Operation) -> Option<&[u8]> {
 fn effect(operation: &Operation, numbers: &BTreeMap<&[u8], RegisterValue>) -> Option<Effect> {
     let number = |value: &[u8]| numbers.get(value).copied().unwrap_or(UNSEEN);
     let is_rejected =
-        matches!(&operation.outcome, Outcome::Done { answer: Answer::ConditionFailed, .. });
+        matches!(&operation.outcome, Outcome::Done { reply: Reply::ConditionFailed, .. });
     Some(match &operation.call {
         Call::Set(value) => Effect::Put(number(value)),
         Call::Delete => Effect::Put(ABSENT),
@@ -135,7 +135,7 @@ fn effect(operation: &Operation, numbers: &BTreeMap<&[u8], RegisterValue>) -> Op
         Call::Replace { expected, .. } if is_rejected => Effect::SeeOther(number(expected)),
         Call::Replace { expected, value } => Effect::Replace(number(expected), number(value)),
         Call::Read => match &operation.outcome {
-            Outcome::Done { answer: Answer::Value(value), .. } => {
+            Outcome::Done { reply: Reply::Value(value), .. } => {
                 Effect::See(value.as_deref().map_or(ABSENT, number))
             }
             _ => return None,
@@ -160,7 +160,7 @@ struct Configuration {
 /// The steps, split by whether they completed.
 struct Steps<'a> {
     /// Completed steps, in invocation order.
-    answered: Vec<&'a Step>,
+    replied: Vec<&'a Step>,
     /// Steps with an unknown outcome, in invocation order.
     unknown: Vec<&'a Step>,
 }
@@ -168,8 +168,8 @@ struct Steps<'a> {
 /// Searches for a legal order of `steps`, which are sorted by when they began. Also returns the number of
 /// configurations visited, which exceeds the limit by at most the successors of one step.
 pub(super) fn search(steps: &[Step], configurations_max: usize) -> (SearchOutcome, usize) {
-    let (answered, unknown) = steps.iter().partition(|step: &&Step| step.returned_ns.is_some());
-    let steps = Steps { answered, unknown };
+    let (replied, unknown) = steps.iter().partition(|step: &&Step| step.returned_ns.is_some());
+    let steps = Steps { replied, unknown };
     let start = Configuration {
         before: 0,
         ahead: Vec::new(),
@@ -180,7 +180,7 @@ pub(super) fn search(steps: &[Step], configurations_max: usize) -> (SearchOutcom
     let mut seen = BTreeSet::from([start.clone()]);
     let mut stack = vec![start];
     while let Some(configuration) = stack.pop() {
-        if configuration.before as usize == steps.answered.len() {
+        if configuration.before as usize == steps.replied.len() {
             return (SearchOutcome::Legal, seen.len());
         }
         if seen.len() >= configurations_max {
@@ -238,7 +238,7 @@ impl Steps<'_> {
         let (candidates, limit_ns) = self.candidates(now);
         // A read that fits can be placed now: it changes nothing, and fits no better later.
         let read = candidates.iter().find(|place| {
-            let effect = self.answered[**place as usize].effect;
+            let effect = self.replied[**place as usize].effect;
             effect.is_read() && effect.on(now.held).is_some()
         });
         if let Some(&place) = read {
@@ -247,7 +247,7 @@ impl Steps<'_> {
         let mut successors = Vec::new();
         self.push_unknown(now, limit_ns, &mut successors);
         for place in candidates {
-            let effect = self.answered[place as usize].effect;
+            let effect = self.replied[place as usize].effect;
             // An unknown step whose effect is never observed need not have happened at all.
             if now.is_owed && effect.is_blind() {
                 continue;
@@ -265,8 +265,8 @@ impl Steps<'_> {
         let mut places = Vec::new();
         let mut limit_ns = u64::MAX;
         let mut ahead = now.ahead.iter().copied().peekable();
-        for place in now.before..self.answered.len() as u32 {
-            let step = self.answered[place as usize];
+        for place in now.before..self.replied.len() as u32 {
+            let step = self.replied[place as usize];
             // Steps are sorted and none returns before it began, so the limit never drops below a step already taken.
             if step.invoked_ns > limit_ns {
                 break;

@@ -35,12 +35,12 @@ fn sequential_history_passes() {
     assert_good(&[
         read("k").at(0, 1).saw(None),
         create("k", "a").at(2, 3).written(1),
-        create("k", "b").at(4, 5).refused(),
+        create("k", "b").at(4, 5).rejected(),
         replace("k", "a", "c").at(6, 7).written(2),
-        replace("k", "a", "d").at(8, 9).refused(),
+        replace("k", "a", "d").at(8, 9).rejected(),
         read("k").at(10, 11).saw(Some("c")),
         delete("k").at(12, 13).written(3),
-        replace("k", "c", "e").at(14, 15).refused(),
+        replace("k", "c", "e").at(14, 15).rejected(),
     ]);
 }
 
@@ -129,7 +129,7 @@ fn unknown_operations_may_build_on_each_other() {
 
 #[test]
 fn failed_create_of_absent_key_is_detected() {
-    let operations = [create("k", "a").at(0, 1).refused(), set("k", "b").at(2, 3).written(1)];
+    let operations = [create("k", "a").at(0, 1).rejected(), set("k", "b").at(2, 3).written(1)];
     assert_eq!(window(&operations).len(), 1, "the creation failed although the key was absent");
 }
 
@@ -180,7 +180,7 @@ fn matching_reads_are_not_permuted() {
         (0..12).map(|i| set("k", &format!("v{i}")).at(0, 100).written(1)).collect();
     operations.extend((0..12).map(|i| read("k").at(0, 100).saw(Some(&format!("v{i}")))));
     operations.push(delete("k").at(0, 100).written(1));
-    operations.push(create("k", "z").at(0, 100).refused());
+    operations.push(create("k", "z").at(0, 100).rejected());
     operations.push(set("k", "q").at(100, 400).written(1));
     operations.push(read("k").at(0, 100).saw(Some("q")));
     assert_eq!(linearizable(&operations, 10_000), []);
@@ -204,8 +204,8 @@ fn exhausted_budget_is_not_a_pass() {
 fn malformed_records_are_detected() {
     for operation in [
         set("k", "a").at(5, 4).written(1),
-        set("k", "a").at(0, 1).refused(),
-        delete("k").at(0, 1).refused(),
+        set("k", "a").at(0, 1).rejected(),
+        delete("k").at(0, 1).rejected(),
         read("k").at(0, 1).written(1),
         create("k", "a").at(0, 1).saw(None),
     ] {

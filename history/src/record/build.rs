@@ -2,7 +2,7 @@
 
 use ledger_types::{NamespaceId, VaultId, VaultRef};
 
-use super::{Answer, Call, Operation, Outcome};
+use super::{Reply, Call, Operation, Outcome};
 
 /// The vault of all operations.
 pub(crate) const VAULT: VaultRef = VaultRef { namespace: NamespaceId(1), vault: VaultId(2) };
@@ -53,21 +53,21 @@ impl OpenCall {
         self
     }
 
-    fn done(mut self, answer: Answer) -> Operation {
-        self.operation.outcome = Outcome::Done { returned_ns: self.returned_ns, answer };
+    fn done(mut self, reply: Reply) -> Operation {
+        self.operation.outcome = Outcome::Done { returned_ns: self.returned_ns, reply };
         self.operation
     }
 
     pub(crate) fn written(self, height: u64) -> Operation {
-        self.done(Answer::Written { height })
+        self.done(Reply::Written { height })
     }
 
-    pub(crate) fn refused(self) -> Operation {
-        self.done(Answer::ConditionFailed)
+    pub(crate) fn rejected(self) -> Operation {
+        self.done(Reply::ConditionFailed)
     }
 
     pub(crate) fn saw(self, value: Option<&str>) -> Operation {
-        self.done(Answer::Value(value.map(Into::into)))
+        self.done(Reply::Value(value.map(Into::into)))
     }
 
     pub(crate) fn failed(mut self) -> Operation {

@@ -17,7 +17,7 @@ const FIELDS_MAX: usize = 100;
 const VALUE_BYTES_SHOWN: usize = 256;
 
 /// Checks a saved proof with a trust bundle at a Unix time, or at any time if that is 0. Reports the bundle first, then
-/// either `refused` with the reason, or what the proof proves. Without a proof it reports the bundle alone.
+/// either `rejected` with the reason, or what the proof proves. Without a proof it reports the bundle alone.
 pub(super) fn report_on(trust: &[u8], proof: &[u8], now: u64) -> Vec<Field> {
     let bundle = match TrustBundle::decode(trust) {
         Ok(bundle) => bundle,
@@ -50,8 +50,8 @@ fn report_proved(checked: &VerifiedProof, fields: &mut Vec<Field>) {
     match checked {
         VerifiedProof::Values(values) => {
             fields.push(("keys", values.keys.len().to_string()));
-            let answers = values.keys.iter().zip(&values.proved.values);
-            for (key, value) in answers.take(FIELDS_MAX) {
+            let replies = values.keys.iter().zip(&values.proved.values);
+            for (key, value) in replies.take(FIELDS_MAX) {
                 fields.push(("key", display::key(key.as_bytes())));
                 fields.push(match value {
                     VerifiedValue::Present { value, .. } => ("present", value_text(value)),
@@ -151,12 +151,12 @@ mod tests {
 
     #[test]
     fn report_explains_malformed_input() {
-        let refusal = |trust: &[u8], proof: &[u8]| match report_on(trust, proof, 0).pop() {
+        let rejection = |trust: &[u8], proof: &[u8]| match report_on(trust, proof, 0).pop() {
             Some(("refused", why)) => why,
             other => panic!("{other:?}"),
         };
-        assert!(refusal(b"x", b"").starts_with("the trust file is malformed: "));
-        assert!(refusal(&bundle(), b"x").starts_with("malformed saved proof: "));
+        assert!(rejection(b"x", b"").starts_with("the trust file is malformed: "));
+        assert!(rejection(&bundle(), b"x").starts_with("malformed saved proof: "));
     }
 
     #[test]

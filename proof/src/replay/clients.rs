@@ -25,9 +25,9 @@ struct Client {
 impl Clients {
     /// Processes a transaction and returns any sequence number violations.
     pub(super) fn take(&mut self, transaction: &Transaction) -> Vec<FindingKind> {
-        let (asked, is_keyed) = match transaction.dedup {
+        let (requested, is_keyed) = match transaction.dedup {
             Dedup::None => return Vec::new(),
-            Dedup::Sequence(asked) => (Some(asked), false),
+            Dedup::Sequence(requested) => (Some(requested), false),
             Dedup::IdempotencyKey(_) => (None, true),
         };
         let name = &transaction.client;
@@ -38,8 +38,8 @@ impl Clients {
             let expected = client.last.saturating_add(1);
             findings.push(FindingKind::Sequence { client: name.clone(), expected, found });
         }
-        if let Some(asked) = asked.filter(|asked| *asked != found) {
-            findings.push(FindingKind::SequenceRequested { client: name.clone(), asked, found });
+        if let Some(requested) = requested.filter(|requested| *requested != found) {
+            findings.push(FindingKind::SequenceRequested { client: name.clone(), requested, found });
         }
         if client.is_keyed != is_keyed {
             findings.push(FindingKind::ContractMixed { client: name.clone() });

@@ -86,8 +86,8 @@ pub enum FindingKind {
     NotOfDirectory { client: String },
     #[error("client {client} has sequence number {found}, expected {expected}")]
     Sequence { client: String, expected: u64, found: u64 },
-    #[error("client {client} requested sequence number {asked}, but was assigned {found}")]
-    SequenceRequested { client: String, asked: u64, found: u64 },
+    #[error("client {client} requested sequence number {requested}, but was assigned {found}")]
+    SequenceRequested { client: String, requested: u64, found: u64 },
     #[error("client {client} mixed idempotency keys and sequence numbers")]
     ContractMixed { client: String },
     #[error("the relationship exceeds the state key size limit")]
@@ -161,7 +161,7 @@ impl FindingKind {
             | FindingKind::TransactionTime { expected, found }
             | FindingKind::StateKeys { expected, found }
             | FindingKind::Sequence { expected, found, .. }
-            | FindingKind::SequenceRequested { asked: expected, found, .. } => {
+            | FindingKind::SequenceRequested { requested: expected, found, .. } => {
                 both(expected, found)
             }
             FindingKind::TransactionCount { expected, found } => both(expected, found),

@@ -387,7 +387,7 @@ fn page_corruption_is_detected_or_harmless() {
 #[test]
 fn tree_reports_mismatched_rows_as_corruption() {
     let key = 5u64.to_be_bytes().to_vec();
-    let damages: [fn(&mut Rows, &Vec<u8>); 4] = [
+    let corruptions: [fn(&mut Rows, &Vec<u8>); 4] = [
         |rows, key| rows.records.get_mut(key).unwrap()[60] ^= 1,
         |rows, key| assert!(rows.records.remove(key).is_some()),
         |rows, key| {
@@ -395,13 +395,13 @@ fn tree_reports_mismatched_rows_as_corruption() {
         },
         |rows, _| rows.records.clear(),
     ];
-    for damage in damages {
+    for corruption in corruptions {
         let mut replica = stored_replica();
-        damage(&mut replica.rows, &key);
+        corruption(&mut replica.rows, &key);
         let fault = replica.tree.prove(&key, &replica.rows).unwrap_err();
         assert!(matches!(fault, ReadFault::Corrupt { .. }), "{fault}");
         let mut replica = stored_replica();
-        damage(&mut replica.rows, &key);
+        corruption(&mut replica.rows, &key);
         let fault = replica.tree.apply(&[(&key, None)], &replica.rows).unwrap_err();
         assert!(matches!(fault, ReadFault::Corrupt { .. }), "{fault}");
     }

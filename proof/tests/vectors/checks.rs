@@ -52,13 +52,13 @@ pub(crate) fn check_read(vector: &Value) -> Value {
     let Some(keys) = keys.collect::<Option<Vec<StateKey>>>() else { return json!("refused") };
     let client = Client::of(vector);
     let request = ReadRequest { origin: &client.origin, at: read_at(vector), keys: &keys };
-    let say = |value: &VerifiedValue| match value {
+    let emit = |value: &VerifiedValue| match value {
         VerifiedValue::Present { value, .. } => json!({"present": hex::encode(value)}),
         VerifiedValue::Expired { .. } => json!("expired"),
         VerifiedValue::Absent => json!("absent"),
     };
     match read.verify(&request, &client.trust(), client.known.as_ref()) {
-        Ok(answer) => answer.values.iter().map(say).collect(),
+        Ok(reply) => reply.values.iter().map(emit).collect(),
         Err(_) => json!("refused"),
     }
 }

@@ -136,8 +136,8 @@ fn kind(outcome: Outcome) -> Option<v1::ChangeKind> {
 }
 
 /// The heartbeat interval in a request, in milliseconds. Errors: outside 1,000 to 60,000.
-pub fn heartbeat_ms(asked: Option<u32>) -> Result<u64, ConvertError> {
-    let value = u64::from(asked.unwrap_or(HEARTBEAT_MS_DEFAULT));
+pub fn heartbeat_ms(requested: Option<u32>) -> Result<u64, ConvertError> {
+    let value = u64::from(requested.unwrap_or(HEARTBEAT_MS_DEFAULT));
     match (HEARTBEAT_MS_MIN..=HEARTBEAT_MS_MAX).contains(&value) {
         true => Ok(value),
         false => {
@@ -254,10 +254,10 @@ mod tests {
 
     #[test]
     fn selection_rejects_invalid_filters() {
-        let refused = |filter| ChangeSelection::new(vec![filter], false).expect_err("a bad filter");
+        let rejected = |filter| ChangeSelection::new(vec![filter], false).expect_err("a bad filter");
         let nothing = v1::ChangeFilter { of: None, relation: Some("viewer".to_owned()) };
-        assert_eq!(refused(nothing).field(), "filters[0].of");
-        let error = refused(filter(Of::EntityPrefix("a".to_owned()), Some("viewer")));
+        assert_eq!(rejected(nothing).field(), "filters[0].of");
+        let error = rejected(filter(Of::EntityPrefix("a".to_owned()), Some("viewer")));
         assert!(error.to_string().contains("relation"), "{error}");
         for of in [
             Of::Resource(String::new()),
@@ -265,9 +265,9 @@ mod tests {
             Of::ResourceType("x".repeat(1025)),
             Of::Relationships(false),
         ] {
-            refused(filter(of, None));
+            rejected(filter(of, None));
         }
-        refused(filter(Of::Relationships(true), Some("")));
+        rejected(filter(Of::Relationships(true), Some("")));
         let many = vec![filter(Of::Relationships(true), None); CHANGE_FILTERS_MAX + 1];
         let error = ChangeSelection::new(many, false).expect_err("too many");
         assert!(matches!(error, ConvertError::TooMany { field: "filters", .. }), "{error:?}");

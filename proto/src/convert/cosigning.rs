@@ -90,8 +90,8 @@ mod tests {
         };
         let wire = internal::CosignRequest::from(cosign);
         assert_eq!(CosignInput::try_from(wire.clone()), Ok(cosign));
-        type Damage = fn(&mut internal::CosignRequest);
-        let damages: [(&str, Damage); 6] = [
+        type Corruption = fn(&mut internal::CosignRequest);
+        let corruptions: [(&str, Corruption); 6] = [
             ("cluster_id", |wire| wire.cluster_id.clear()),
             ("cluster_id", |wire| wire.cluster_id.push(0)),
             ("store_id", |wire| wire.store_id.clear()),
@@ -99,10 +99,10 @@ mod tests {
             ("root", |wire| wire.root.push(0)),
             ("size", |wire| wire.size = 0),
         ];
-        for (field, damage) in damages {
-            let mut damaged = wire.clone();
-            damage(&mut damaged);
-            assert_eq!(CosignInput::try_from(damaged).expect_err("refused").field(), field);
+        for (field, corruption) in corruptions {
+            let mut corrupt = wire.clone();
+            corruption(&mut corrupt);
+            assert_eq!(CosignInput::try_from(corrupt).expect_err("refused").field(), field);
         }
     }
 

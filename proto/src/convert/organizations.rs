@@ -95,14 +95,14 @@ impl From<v1::GetNamespaceResponse> for v1::GetOrganizationResponse {
 
 /// Converts between responses that have identical fields.
 macro_rules! same_fields {
-    ($($answer:ident),+) => {$(
-        impl From<v1::GetOrganizationResponse> for v1::$answer {
-            fn from(organization: v1::GetOrganizationResponse) -> v1::$answer {
+    ($($reply:ident),+) => {$(
+        impl From<v1::GetOrganizationResponse> for v1::$reply {
+            fn from(organization: v1::GetOrganizationResponse) -> v1::$reply {
                 let v1::GetOrganizationResponse {
                     slug, name, region, member_nodes, status, config_version, created_at, tier,
                     members, updated_at,
                 } = organization;
-                v1::$answer {
+                v1::$reply {
                     slug, name, region, member_nodes, status, config_version, created_at, tier,
                     members, updated_at,
                 }

@@ -35,7 +35,7 @@ impl TryFrom<internal::FetchRequest> for FetchInput {
 
     /// Validates a fetch request. Fails if an ID is missing or not 16 bytes long, or if the node is unset.
     fn try_from(wire: internal::FetchRequest) -> Result<FetchInput, ConvertError> {
-        let (cluster, node, store) = asking(&wire.cluster_id, wire.node_id, &wire.store_id)?;
+        let (cluster, node, store) = requesting(&wire.cluster_id, wire.node_id, &wire.store_id)?;
         let snapshot = snapshot_id("snapshot_id", &wire.snapshot_id)?;
         let (file, offset) = (wire.file, wire.offset);
         Ok(FetchInput { cluster, node, store, snapshot, file, offset })
@@ -73,7 +73,7 @@ impl TryFrom<internal::HoldRequest> for HoldInput {
 
     /// Validates a keepalive. Fails on a missing or malformed ID, an unset node, or too many snapshots.
     fn try_from(wire: internal::HoldRequest) -> Result<HoldInput, ConvertError> {
-        let (cluster, node, store) = asking(&wire.cluster_id, wire.node_id, &wire.store_id)?;
+        let (cluster, node, store) = requesting(&wire.cluster_id, wire.node_id, &wire.store_id)?;
         let count = wire.snapshot_ids.len();
         if count > HELD_MAX {
             let (value, max) = (count as u64, HELD_MAX as u64);
@@ -104,7 +104,7 @@ pub fn snapshot_id(
     fixed(field, id)
 }
 
-fn asking(
+fn requesting(
     cluster: &[u8],
     node: u64,
     store: &[u8],
@@ -119,7 +119,7 @@ fn asking(
 
 /// A chunk of a snapshot's file. The digest comes from the sender and is checked when the chunk is written.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Piece {
+pub struct Fragment {
     /// Zero-based index of the file within the snapshot.
     pub file: u32,
     /// The chunk's position in the file, in bytes.
@@ -130,12 +130,12 @@ pub struct Piece {
     pub digest: Digest,
 }
 
-impl TryFrom<internal::Chunk> for Piece {
+impl TryFrom<internal::Chunk> for Fragment {
     type Error = ConvertError;
 
     /// Validates a chunk. Fails if it is empty or larger than [`CHUNK_BYTES_MAX`], if its digest is not 32 bytes long,
     /// or if its position exceeds the maximum file size.
-    fn try_from(wire: internal::Chunk) -> Result<Piece, ConvertError> {
+    fn try_from(wire: internal::Chunk) -> Result<Fragment, ConvertError> {
         let len = wire.data.len();
         if len == 0 || len > CHUNK_BYTES_MAX {
             let (value, max) = (len as u64, CHUNK_BYTES_MAX as u64);
@@ -147,17 +147,17 @@ impl TryFrom<internal::Chunk> for Piece {
             return Err(ConvertError::OutOfRange { field, value, min: 0, max: offset_max });
         }
         let digest = fixed("digest", &wire.digest).map(Digest)?;
-        Ok(Piece { file: wire.file, offset: wire.offset, data: wire.data, digest })
+        Ok(Fragment { file: wire.file, offset: wire.offset, data: wire.data, digest })
     }
 }
 
-impl From<Piece> for internal::Chunk {
-    fn from(piece: Piece) -> internal::Chunk {
+impl From<Fragment> for internal::Chunk {
+    fn from(fragment: Fragment) -> internal::Chunk {
         internal::Chunk {
-            file: piece.file,
-            offset: piece.offset,
-            data: piece.data,
-            digest: piece.digest.0.to_vec(),
+            file: fragment.file,
+            offset: fragment.offset,
+            data: fragment.data,
+            digest: fragment.digest.0.to_vec(),
         }
     }
 }
@@ -181,8 +181,8 @@ mod tests {
     fn fetch_request_round_trips_and_rejects_invalid_fields() {
         let wire = internal::FetchRequest::from(fetch());
         assert_eq!(FetchInput::try_from(wire.clone()), Ok(fetch()));
-        type Damage = fn(&mut internal::FetchRequest);
-        let damages: [(&str, Damage); 6] = [
+        type Corruption = fn(&mut internal::FetchRequest);
+        let corruptions: [(&str, Corruption); 6] = [
             ("cluster_id", |wire| wire.cluster_id.clear()),
             ("cluster_id", |wire| wire.cluster_id.push(0)),
             ("store_id", |wire| wire.store_id.clear()),
@@ -190,10 +190,10 @@ mod tests {
             ("snapshot_id", |wire| wire.snapshot_id.push(0)),
             ("node_id", |wire| wire.node_id = 0),
         ];
-        for (field, damage) in damages {
-            let mut damaged = wire.clone();
-            damage(&mut damaged);
-            let error = FetchInput::try_from(damaged).expect_err("refused");
+        for (field, corruption) in corruptions {
+            let mut corrupt = wire.clone();
+            corruption(&mut corrupt);
+            let error = FetchInput::try_from(corrupt).expect_err("refused");
             assert_eq!(error.field(), field);
         }
     }
@@ -201,20 +201,20 @@ mod tests {
     #[test]
     fn chunk_round_trips_and_is_bounded() {
         let data = Bytes::from(vec![9; CHUNK_BYTES_MAX]);
-        let piece = Piece { file: 2, offset: 1 << 20, data, digest: Digest([6; 32]) };
-        let wire = internal::Chunk::from(piece.clone());
-        assert_eq!(Piece::try_from(wire.clone()), Ok(piece));
-        type Damage = fn(&mut internal::Chunk);
-        let damages: [(&str, Damage); 4] = [
+        let fragment = Fragment { file: 2, offset: 1 << 20, data, digest: Digest([6; 32]) };
+        let wire = internal::Chunk::from(fragment.clone());
+        assert_eq!(Fragment::try_from(wire.clone()), Ok(fragment));
+        type Corruption = fn(&mut internal::Chunk);
+        let corruptions: [(&str, Corruption); 4] = [
             ("data", |wire| wire.data = Bytes::new()),
             ("data", |wire| wire.data = Bytes::from(vec![0; CHUNK_BYTES_MAX + 1])),
             ("digest", |wire| wire.digest.truncate(31)),
             ("offset", |wire| wire.offset = u64::MAX),
         ];
-        for (field, damage) in damages {
-            let mut damaged = wire.clone();
-            damage(&mut damaged);
-            assert_eq!(Piece::try_from(damaged).expect_err("refused").field(), field);
+        for (field, corruption) in corruptions {
+            let mut corrupt = wire.clone();
+            corruption(&mut corrupt);
+            assert_eq!(Fragment::try_from(corrupt).expect_err("refused").field(), field);
         }
     }
 }

@@ -123,12 +123,12 @@ impl<U: BoundedMessage> Decoder for BoundedDecoder<U> {
         // The transport provides a message as one contiguous buffer.
         let scan = match scan(U::SHAPE, message.chunk(), U::ELEMENTS_MAX) {
             Ok(scan) if message.chunk().len() == len => scan,
-            Err(refused @ ElementError::TooMany { .. }) => {
+            Err(rejected @ ElementError::TooMany { .. }) => {
                 REJECTED_MESSAGES.fetch_add(1, Ordering::Relaxed);
-                return Err(Status::invalid_argument(format!("{TOO_MANY_ELEMENTS}{refused}")));
+                return Err(Status::invalid_argument(format!("{TOO_MANY_ELEMENTS}{rejected}")));
             }
             Ok(_) => return Err(Status::internal("the message buffer is not contiguous")),
-            Err(refused) => return Err(Status::internal(refused.to_string())),
+            Err(rejected) => return Err(Status::internal(rejected.to_string())),
         };
         let decoded = U::decode(message).map_err(|error| Status::internal(error.to_string()))?;
         if U::REJECTS_UNKNOWN_FIELDS

@@ -280,12 +280,12 @@ mod tests {
     #[test]
     fn count_rejects_message_with_too_many_elements() {
         let bomb = |number: u8| [number << 3 | 2, 0].repeat(REQUEST_ELEMENTS_MAX + 2);
-        let refused = Err(ElementError::TooMany { max: REQUEST_ELEMENTS_MAX });
+        let rejected = Err(ElementError::TooMany { max: REQUEST_ELEMENTS_MAX });
         let count =
             |message: &[u8]| count_elements(v1::WriteRequest::SHAPE, message, REQUEST_ELEMENTS_MAX);
         // Operations; a namespace, a string and a number repeated; an unknown field.
         for number in [5, 1, 4, 6, 15] {
-            assert_eq!(count(&bomb(number)), refused, "field {number}");
+            assert_eq!(count(&bomb(number)), rejected, "field {number}");
         }
         assert_eq!(count(&bomb(5)[4..]), Ok(REQUEST_ELEMENTS_MAX));
         // Nested in another message.
@@ -295,7 +295,7 @@ mod tests {
         outer.extend(inner);
         assert_eq!(
             count_elements(v1::BatchWriteRequest::SHAPE, &outer, REQUEST_ELEMENTS_MAX),
-            refused
+            rejected
         );
     }
 
@@ -316,9 +316,9 @@ mod tests {
     #[test]
     fn count_includes_map_entries() {
         let metadata = (0..5).map(|number| (number.to_string(), "value".to_owned())).collect();
-        let refusal =
-            v1::Refusal { metadata, fields: vec!["a".into(), "b".into()], ..Default::default() };
-        let result = Some(v1::write_stream_response::Result::Refusal(refusal));
+        let rejection =
+            v1::Rejection { metadata, fields: vec!["a".into(), "b".into()], ..Default::default() };
+        let result = Some(v1::write_stream_response::Result::Rejection(rejection));
         let response = v1::WriteStreamResponse { result, ..Default::default() };
         assert_eq!(elements(&response), 1 + 5 + 2);
     }
@@ -376,7 +376,7 @@ mod tests {
                 let held = count_elements(M::SHAPE, &decoded.encode_to_vec(), counted);
                 assert!(held.is_ok(), "more is decoded than was counted");
             }
-            Err(refused) => assert!(refused == ElementError::Group && has_group, "{message:?}"),
+            Err(rejected) => assert!(rejected == ElementError::Group && has_group, "{message:?}"),
         }
     }
 

@@ -13,7 +13,7 @@ fn methods_are_found_by_their_path() {
     assert_eq!(find("/ledger.v1.WriteService/Write"), Some(&WRITE.rpc()));
     assert_eq!(find("/ledger.v1.WriteService/Writ"), None);
     let exchange = find("/ledger.internal.v1.Peer/Exchange").expect("nodes exchange frames");
-    assert!(exchange.has_request_stream && exchange.has_answer_stream);
+    assert!(exchange.has_request_stream && exchange.has_response_stream);
     assert_eq!(exchange.name(), "ledger.internal.v1.Peer/Exchange");
 }
 

@@ -180,7 +180,7 @@ impl Tables {
                 TypedChange::Pending(vault, false) => {
                     self.pending.remove(&vault);
                 }
-                TypedChange::HandOver(shard, record) => set(&mut self.vault_moves, shard, record),
+                TypedChange::VaultMove(shard, record) => set(&mut self.vault_moves, shard, record),
                 TypedChange::ShardVaults(shard, count) => set(&mut self.shard_vaults, shard, count),
                 TypedChange::Recovery(shard, recovery) => {
                     set(&mut self.recoveries, shard, recovery);
@@ -255,7 +255,7 @@ enum TypedChange {
     NamespaceName(String, Option<NamespaceId>),
     Vault(VaultRef, Option<VaultEntity>),
     Pending(VaultRef, bool),
-    HandOver(ShardId, Option<Vec<u8>>),
+    VaultMove(ShardId, Option<Vec<u8>>),
     ShardVaults(ShardId, Option<Vec<u8>>),
     Recovery(ShardId, Option<RecoveryEntity>),
     Bundle(u64, Option<TrustBundle>),
@@ -298,7 +298,7 @@ impl TypedChange {
                 )
             }
             "pending" => TypedChange::Pending(vault_named(name)?, value.is_some()),
-            "handover" => TypedChange::HandOver(ShardId(number(name)?), value.map(<[u8]>::to_vec)),
+            "handover" => TypedChange::VaultMove(ShardId(number(name)?), value.map(<[u8]>::to_vec)),
             "shard-vaults" => {
                 TypedChange::ShardVaults(ShardId(number(name)?), value.map(<[u8]>::to_vec))
             }

@@ -20,7 +20,7 @@ pub(crate) fn node(id: u64, name: &str, state: NodeState) -> Arc<NodeEntity> {
 }
 
 pub(crate) fn voter(replica_id: u64, node: u64) -> ShardReplica {
-    ShardReplica::founding(NodeId(node), ReplicaId(replica_id))
+    ShardReplica::bootstrapping(NodeId(node), ReplicaId(replica_id))
 }
 
 /// A shard without a pending change and with a voter on each of these nodes.

@@ -13,7 +13,7 @@ pub(super) struct Draft<'a> {
     pub(super) layout: &'a mut Layout,
     pub(super) receivers: Receivers,
     pub(super) changes: Vec<ReplicaChange>,
-    pub(super) obstacles: Vec<PlanBlocker>,
+    pub(super) blockers: Vec<PlanBlocker>,
     /// True if a needed change waits for a busy target node or for a shard's cooldown.
     pub(super) is_waiting: bool,
 }
@@ -23,7 +23,7 @@ impl Draft<'_> {
         Draft {
             receivers: Receivers::new(layout, Measure::Bytes),
             changes: Vec::new(),
-            obstacles: layout.obstacles.iter().take(BLOCKERS_MAX).cloned().collect(),
+            blockers: layout.blockers.iter().take(BLOCKERS_MAX).cloned().collect(),
             is_waiting: false,
             layout,
         }
@@ -42,8 +42,8 @@ impl Draft<'_> {
         remove: &[usize],
         reason: PlanReason,
     ) -> bool {
-        if let Some(refusal) = self.layout.find_rejection(shard, add, remove) {
-            self.note(refusal);
+        if let Some(rejection) = self.layout.find_rejection(shard, add, remove) {
+            self.note(rejection);
             return false;
         }
         self.changes.push(self.layout.change(shard, add, remove, reason));
@@ -90,9 +90,9 @@ impl Draft<'_> {
     }
 
     /// Records why a needed change is blocked.
-    pub(super) fn note(&mut self, refusal: PlanBlocker) {
-        if self.obstacles.len() < BLOCKERS_MAX && !self.obstacles.contains(&refusal) {
-            self.obstacles.push(refusal);
+    pub(super) fn note(&mut self, rejection: PlanBlocker) {
+        if self.blockers.len() < BLOCKERS_MAX && !self.blockers.contains(&rejection) {
+            self.blockers.push(rejection);
         }
     }
 }

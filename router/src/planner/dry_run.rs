@@ -44,7 +44,7 @@ pub struct DryRun {
     /// Lower bound for the copy time, given each node's limited send rate.
     pub duration: Duration,
     /// Why the remaining changes are blocked.
-    pub obstacles: Vec<PlanBlocker>,
+    pub blockers: Vec<PlanBlocker>,
     /// False if the run exceeded its budget, so that only the first changes were planned.
     pub is_complete: bool,
 }
@@ -73,8 +73,8 @@ pub fn dry_run(view: &ClusterView<'_>, request: &PlanRequest) -> Result<DryRun, 
         drain(&mut layout, &drained)?;
     }
     let run = run_to_end(&mut layout, *request == PlanRequest::None);
-    match find_remnant(&layout, &drained, &run.obstacles).filter(|_| run.is_complete) {
-        Some(refusal) => Err(refusal),
+    match find_remnant(&layout, &drained, &run.blockers).filter(|_| run.is_complete) {
+        Some(rejection) => Err(rejection),
         None => Ok(run),
     }
 }
@@ -83,7 +83,7 @@ pub fn dry_run(view: &ClusterView<'_>, request: &PlanRequest) -> Result<DryRun, 
 fn find_remnant(
     layout: &Layout,
     drained: &BTreeSet<NodeId>,
-    obstacles: &[PlanBlocker],
+    blockers: &[PlanBlocker],
 ) -> Option<PlanBlocker> {
     let nodes: Vec<usize> = drained.iter().filter_map(|node| layout.index_of(*node)).collect();
     let has_replica = |shard: &usize| nodes.iter().any(|node| layout.has_replica(*node, *shard));
@@ -92,13 +92,13 @@ fn find_remnant(
     if remnant.is_changing {
         return Some(PlanBlocker::ShardChanging { shard: remnant.id });
     }
-    let is_about = |refusal: &&PlanBlocker| match refusal {
+    let is_about = |rejection: &&PlanBlocker| match rejection {
         PlanBlocker::NoMajority { shard, .. } | PlanBlocker::FixedThreshold { shard, .. } => {
             *shard == remnant.id
         }
         _ => false,
     };
-    Some(obstacles.iter().find(is_about).cloned().unwrap_or_else(|| layout.no_eligible_node(index)))
+    Some(blockers.iter().find(is_about).cloned().unwrap_or_else(|| layout.no_eligible_node(index)))
 }
 
 fn check_factor(layout: &Layout, factor: usize) -> Result<(), PlanBlocker> {
@@ -115,8 +115,8 @@ fn check_factor(layout: &Layout, factor: usize) -> Result<(), PlanBlocker> {
     let changed = layout.shards.iter().find(|shard| {
         shard.id != ShardId::SYSTEM && (shard.voters.len() < factor || factor < threshold)
     });
-    let refusal = |shard| PlanBlocker::FixedThreshold { shard, voters: factor, threshold };
-    changed.map_or(Ok(()), |shard| Err(refusal(shard.id)))
+    let rejection = |shard| PlanBlocker::FixedThreshold { shard, voters: factor, threshold };
+    changed.map_or(Ok(()), |shard| Err(rejection(shard.id)))
 }
 
 /// Marks the nodes as draining. Errors if too few nodes would remain.
@@ -140,8 +140,8 @@ fn drain(layout: &mut Layout, drained: &BTreeSet<NodeId>) -> Result<(), PlanBloc
     let Threshold::Fixed(threshold) = layout.threshold else { return Ok(()) };
     let threshold = usize::from(threshold);
     let is_cut = |shard: &&ShardLayout| left < threshold && left < shard.voters.len();
-    let refusal = |shard| PlanBlocker::FixedThreshold { shard, voters: left, threshold };
-    layout.shards.iter().find(is_cut).map_or(Ok(()), |shard| Err(refusal(shard.id)))
+    let rejection = |shard| PlanBlocker::FixedThreshold { shard, voters: left, threshold };
+    layout.shards.iter().find(is_cut).map_or(Ok(()), |shard| Err(rejection(shard.id)))
 }
 
 /// Runs the planner until it plans nothing. This terminates, because each rebalancing move lowers a sum of squares, and
@@ -149,7 +149,7 @@ fn drain(layout: &mut Layout, drained: &BTreeSet<NodeId>) -> Result<(), PlanBloc
 fn run_to_end(layout: &mut Layout, with_evenness: bool) -> DryRun {
     let mut run = DryRun::default();
     for _ in 0..=SHARDS_VISITED_MAX / layout.shards.len().max(1) {
-        let (mut changes, obstacles) = plan_changes(layout);
+        let (mut changes, blockers) = plan_changes(layout);
         let is_for_evenness = |change: &ReplicaChange| {
             matches!(change.reason, PlanReason::Zone | PlanReason::Bytes | PlanReason::Writes)
         };
@@ -157,7 +157,7 @@ fn run_to_end(layout: &mut Layout, with_evenness: bool) -> DryRun {
             changes.clear();
         }
         if changes.is_empty() {
-            (run.obstacles, run.is_complete) = (obstacles, true);
+            (run.blockers, run.is_complete) = (blockers, true);
             return run;
         }
         run.duration += copy_time(layout, &changes);

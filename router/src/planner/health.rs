@@ -31,7 +31,7 @@ pub(super) enum NodeHealth {
 #[derive(Debug, Default)]
 pub(super) struct Losses {
     pub(super) nodes: BTreeSet<NodeId>,
-    pub(super) refusal: Option<PlanBlocker>,
+    pub(super) rejection: Option<PlanBlocker>,
 }
 
 /// Finds the nodes whose replicas are to be replaced.
@@ -39,27 +39,27 @@ pub(super) fn find_losses(view: &ClusterView<'_>) -> Losses {
     let (removed, members): (Vec<&NodeEntity>, Vec<&NodeEntity>) =
         view.nodes.iter().map(|node| &**node).partition(|node| node.state == NodeState::Removed);
     let lost_after = view.settings.node_lost_after;
-    let is_silent =
+    let is_unresponsive =
         |node: &NodeEntity, duration: Duration| view.reports.silence(view.now, node.id) >= duration;
     let has_replica =
         |node: &NodeEntity| view.shards.iter().any(|shard| shard.replica_on(node.id).is_some());
     // Nodes that one failure cut off sent their last reports at different times. Count them together, or the first one
     // would be declared lost on its own.
     let counted_after = lost_after.saturating_sub(REPORT_TIMEOUT);
-    let silent = members.iter().filter(|node| is_silent(node, counted_after) && has_replica(node));
+    let silent = members.iter().filter(|node| is_unresponsive(node, counted_after) && has_replica(node));
     let (confirmed, suspects): (Vec<&NodeEntity>, Vec<&NodeEntity>) =
         silent.partition(|node| view.settings.confirmed_lost.contains(&node.id));
-    let refusal = check_losses(&members, &suspects, |node| is_silent(node, counted_after));
-    let accepted = if refusal.is_none() { suspects } else { Vec::new() };
-    let lost = confirmed.into_iter().chain(accepted).filter(|node| is_silent(node, lost_after));
-    Losses { nodes: removed.into_iter().chain(lost).map(|node| node.id).collect(), refusal }
+    let rejection = check_losses(&members, &suspects, |node| is_unresponsive(node, counted_after));
+    let accepted = if rejection.is_none() { suspects } else { Vec::new() };
+    let lost = confirmed.into_iter().chain(accepted).filter(|node| is_unresponsive(node, lost_after));
+    Losses { nodes: removed.into_iter().chain(lost).map(|node| node.id).collect(), rejection }
 }
 
 /// Returns why the suspects must not be declared lost, if a network partition is the likelier cause.
 fn check_losses(
     members: &[&NodeEntity],
     suspects: &[&NodeEntity],
-    is_silent: impl Fn(&NodeEntity) -> bool,
+    is_unresponsive: impl Fn(&NodeEntity) -> bool,
 ) -> Option<PlanBlocker> {
     if suspects.len() <= 1 {
         return None;
@@ -68,7 +68,7 @@ fn check_losses(
     if suspects.len() > max {
         return Some(PlanBlocker::ManyUnresponsiveNodes { silent: suspects.len(), max });
     }
-    let reporting = members.iter().filter(|node| !is_silent(node));
+    let reporting = members.iter().filter(|node| !is_unresponsive(node));
     let reporting: BTreeSet<&str> = reporting.map(|node| node.zone.as_str()).collect();
     let mut zones = suspects.iter().map(|node| node.zone.as_str());
     let zone = zones.find(|zone| !zone.is_empty() && !reporting.contains(zone))?;

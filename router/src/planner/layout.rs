@@ -138,7 +138,7 @@ pub(super) struct Layout {
     pub(super) factor: usize,
     pub(super) threshold: Threshold,
     /// Blockers that were found while building the layout.
-    pub(super) obstacles: Vec<PlanBlocker>,
+    pub(super) blockers: Vec<PlanBlocker>,
     next_replica_id: u64,
 }
 
@@ -167,14 +167,14 @@ impl Layout {
             established: 0,
             factor,
             threshold: view.settings.threshold,
-            obstacles: losses.refusal.into_iter().collect(),
+            blockers: losses.rejection.into_iter().collect(),
             next_replica_id: 0,
         };
         layout.count_nodes();
         for shard in view.shards {
             match layout.shard_layout(view, shard) {
                 Ok(shard) => layout.insert(shard),
-                Err(refusal) => layout.obstacles.push(refusal),
+                Err(rejection) => layout.blockers.push(rejection),
             }
         }
         layout
@@ -396,8 +396,8 @@ impl Layout {
         }
         // The voters of `_system` sign the trust bundle that names the next ones.
         let is_signed = shard.id != ShardId::SYSTEM || before.alive >= threshold;
-        let refusal = PlanBlocker::TooFewSigners { alive: before.alive, required: threshold };
-        (!is_signed).then_some(refusal)
+        let rejection = PlanBlocker::TooFewSigners { alive: before.alive, required: threshold };
+        (!is_signed).then_some(rejection)
     }
 
     /// Applies a change of the shard's voters. The caller must have validated it.

@@ -30,11 +30,11 @@ impl Draft<'_> {
                 continue;
             }
             let bytes = self.layout.weight(shard, Measure::Bytes);
-            let obstacle =
+            let blocker =
                 coming.iter().find_map(|node| self.layout.blocker_of(*node, neighbor, bytes));
             let is_busy = |node: &usize| self.layout.nodes[*node].incoming >= INCOMING_PER_NODE_MAX;
-            if let Some(obstacle) = obstacle {
-                self.note(obstacle);
+            if let Some(blocker) = blocker {
+                self.note(blocker);
             } else if coming.iter().any(is_busy) {
                 self.is_waiting = true;
             } else {
@@ -77,7 +77,7 @@ pub fn check_nodes(
     let here = layout.shard_index(source).map_or(Vec::new(), |source| layout.voting_nodes(source));
     let there = layout.voting_nodes(target);
     let mut coming = there.iter().filter(|node| !here.contains(node));
-    let obstacle =
+    let blocker =
         coming.find_map(|node| layout.blocker_of(*node, target, bytes.saturating_add(LOG_BYTES)));
-    obstacle.map_or(Ok(()), Err)
+    blocker.map_or(Ok(()), Err)
 }

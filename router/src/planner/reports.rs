@@ -107,7 +107,7 @@ pub struct ReportTable {
 
 #[derive(Clone, Debug)]
 struct NodeRecord {
-    heard_at: Duration,
+    last_contact_at: Duration,
     steady_since: Duration,
     report: NodeReport,
 }
@@ -116,7 +116,7 @@ struct NodeRecord {
 struct LeaderRecord {
     node: NodeId,
     since: Duration,
-    heard_at: Duration,
+    last_contact_at: Duration,
     load: ShardLoad,
 }
 
@@ -150,13 +150,13 @@ impl ReportTable {
         }
         let is_pause = |since: Duration| now.saturating_sub(since) > REPORT_TIMEOUT;
         let steady_since = match self.nodes.get(&node) {
-            Some(record) if !is_pause(record.heard_at) => record.steady_since,
+            Some(record) if !is_pause(record.last_contact_at) => record.steady_since,
             // Nodes that were up all along become steady together, regardless of the order of their first reports to a
             // new leader.
             None if !is_pause(self.began_at) => self.began_at,
             _ => now,
         };
-        self.nodes.insert(node, NodeRecord { heard_at: now, steady_since, report });
+        self.nodes.insert(node, NodeRecord { last_contact_at: now, steady_since, report });
     }
 
     /// Records the leaders that a node follows in the shards where it is a voter.
@@ -175,7 +175,7 @@ impl ReportTable {
         self.followed.remove(&(load.shard, node));
         let before = self.leaders.get(&load.shard);
         let other = before.filter(|before| {
-            before.node != node && now.saturating_sub(before.heard_at) <= REPORT_TIMEOUT
+            before.node != node && now.saturating_sub(before.last_contact_at) <= REPORT_TIMEOUT
         });
         // Any node can claim a high term, so rank claims by their number of followers first.
         let rank = |leader, term| (self.followers(now, load.shard, leader), term);
@@ -183,7 +183,7 @@ impl ReportTable {
             return;
         }
         let since = before.filter(|before| before.node == node).map_or(now, |before| before.since);
-        let record = LeaderRecord { node, since, heard_at: now, load: load.bounded() };
+        let record = LeaderRecord { node, since, last_contact_at: now, load: load.bounded() };
         self.leaders.insert(record.load.shard, record);
     }
 
@@ -193,7 +193,7 @@ impl ReportTable {
         let follows = |voter: NodeId, (followed, at): (NodeId, Duration)| {
             followed == leader && voter != leader && now.saturating_sub(at) <= REPORT_TIMEOUT
         };
-        voters.filter(|((_, voter), said)| follows(*voter, **said)).count()
+        voters.filter(|((_, voter), output)| follows(*voter, **output)).count()
     }
 
     /// Records which shards changed, and drops nodes and shards that left the metadata. Call before each plan.
@@ -224,8 +224,8 @@ impl ReportTable {
 
     /// Time since the node's last report.
     pub fn silence(&self, now: Duration, node: NodeId) -> Duration {
-        let heard_at = self.nodes.get(&node).map_or(self.began_at, |record| record.heard_at);
-        now.saturating_sub(heard_at)
+        let last_contact_at = self.nodes.get(&node).map_or(self.began_at, |record| record.last_contact_at);
+        now.saturating_sub(last_contact_at)
     }
 
     /// How long a node has reported without a gap; zero if it is unresponsive now.
@@ -237,7 +237,7 @@ impl ReportTable {
     /// The node that recently reported leading the shard, and how long it has led.
     pub fn leader(&self, now: Duration, shard: ShardId) -> Option<(NodeId, Duration)> {
         let record = self.leaders.get(&shard)?;
-        let is_fresh = now.saturating_sub(record.heard_at) <= REPORT_TIMEOUT;
+        let is_fresh = now.saturating_sub(record.last_contact_at) <= REPORT_TIMEOUT;
         is_fresh.then(|| (record.node, now.saturating_sub(record.since)))
     }
 

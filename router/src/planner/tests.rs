@@ -8,7 +8,7 @@ use super::*;
 mod departures;
 mod neighbors;
 mod properties;
-mod refusals;
+mod rejections;
 mod rules;
 mod splits;
 mod stages;

@@ -7,7 +7,7 @@ use crate::members::tests::{arcs, finish, node, replace, shard};
 use crate::members::{CHANGES_PER_NODE_MAX, plan_replacements};
 
 const HEARING: Duration = Duration::from_secs(1);
-const PATIENCE: Duration = Duration::from_secs(600);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A cluster of nodes `a`, `b` and `c`; `c` is number 3, or 4 after it rejoined.
 struct Cluster {
@@ -28,7 +28,7 @@ impl Cluster {
             nodes,
             replicas: replicas.collect(),
             shards: (0..shards).map(|id| shard(id, &[1, 2, 3])).collect(),
-            watch: ReplicaWatch::new(HEARING, PATIENCE),
+            watch: ReplicaWatch::new(HEARING, WAIT_TIMEOUT),
             here: 3,
             snapshot_bytes: 0,
         }
@@ -53,7 +53,7 @@ impl Cluster {
             replicas: &self.replicas,
             snapshot_bytes: self.snapshot_bytes,
         });
-        (outcome.lacking.len(), outcome.is_held)
+        (outcome.lagging.len(), outcome.is_held)
     }
 }
 
@@ -123,17 +123,17 @@ fn readiness_does_not_wait_for_hibernated_shards() {
 
 #[test]
 fn readiness_times_out_for_missing_replica() {
-    let patience = PATIENCE.as_secs();
+    let wait_timeout = WAIT_TIMEOUT.as_secs();
     let mut cluster = Cluster::with_new_disk(2);
     assert_eq!(cluster.report(0), (2, true));
-    assert_eq!(cluster.report(patience - 1), (2, true));
-    assert_eq!(cluster.report(patience), (2, false), "it is reported, and not waited for");
+    assert_eq!(cluster.report(wait_timeout - 1), (2, true));
+    assert_eq!(cluster.report(wait_timeout), (2, false), "it is reported, and not waited for");
     // Each received byte restarts the timeout, but only up to a limit if no replica completes.
-    let mut now = patience;
-    while now < patience * u64::from(TIMEOUT_FACTOR_WITH_PROGRESS) {
+    let mut now = wait_timeout;
+    while now < wait_timeout * u64::from(TIMEOUT_FACTOR_WITH_PROGRESS) {
         cluster.snapshot_bytes += 1;
         assert_eq!(cluster.report(now), (2, true), "after {now} s");
-        now += patience / 2;
+        now += wait_timeout / 2;
     }
     cluster.snapshot_bytes += 1;
     assert_eq!(cluster.report(now), (2, false));

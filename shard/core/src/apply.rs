@@ -329,8 +329,8 @@ fn run_vault(
     let VaultWork { batch, parts, output, replies } = work;
     for Part { ordinal, shard, position, rules, is_replay, commands } in std::mem::take(parts) {
         PartRun { shard, position, rules, limits, view }.part(batch, commands, output)?;
-        let answers = output.replies.drain(..).map(|reply| (ordinal, reply));
-        replies.extend(answers.filter(|_| !is_replay));
+        let responses = output.replies.drain(..).map(|reply| (ordinal, reply));
+        replies.extend(responses.filter(|_| !is_replay));
     }
     if batch.is_looked_up()
         && let Some(state) = batch.state()
@@ -443,8 +443,8 @@ fn skip_moved_vaults(
     let mut stays: BTreeMap<VaultRef, bool> = BTreeMap::new();
     for (shard, entries) in plans {
         for (vault, commands) in entries.iter().flat_map(|entry| &entry.parts) {
-            let answers = results_from_ownership_table(*shard, *vault, commands, view)?;
-            *stays.entry(*vault).or_default() |= answers.is_none();
+            let replies = results_from_ownership_table(*shard, *vault, commands, view)?;
+            *stays.entry(*vault).or_default() |= replies.is_none();
         }
     }
     stays.retain(|_, stays| !*stays);
@@ -462,11 +462,11 @@ fn results_from_ownership_table(
     view: &dyn StateView,
 ) -> Result<Option<Vec<CommandResult>>, ReadFault> {
     let Some(line) = VaultBatch::new(vault).stored_owned_row(shard, view)? else { return Ok(None) };
-    let answer = |PlannedCommand { command, owner_epoch, .. }: &PlannedCommand| {
+    let reply = |PlannedCommand { command, owner_epoch, .. }: &PlannedCommand| {
         let is_possible = command.scope().includes(shard, vault);
         is_possible.then(|| command.result_from_ownership(line, *owner_epoch)).flatten()
     };
-    Ok(commands.iter().map(answer).collect())
+    Ok(commands.iter().map(reply).collect())
 }
 
 /// Execution of one vault's part of one entry.
@@ -519,7 +519,7 @@ impl PartRun<'_> {
         let mut block = None;
         for command in commands {
             let PlannedCommand { position, owner_epoch, .. } = command;
-            let result = match self.refusal(batch, &command)? {
+            let result = match self.rejection(batch, &command)? {
                 Some(result) => result,
                 None => command.command.apply(&mut CommandContext {
                     entry: self.position,
@@ -554,7 +554,7 @@ impl PartRun<'_> {
 
     /// Checks the ownership rule and returns the rejection, if any. The shard's ownership table takes precedence,
     /// because the vault's row may already belong to a later owner.
-    fn refusal(
+    fn rejection(
         &self,
         batch: &VaultBatch,
         command: &PlannedCommand,
@@ -575,8 +575,8 @@ impl PartRun<'_> {
                 None => Ok((!scope.missing).then_some(CommandResult::UnknownVault)),
             };
         };
-        if let Some(refusal) = command.command.result_from_ownership(line, command.owner_epoch) {
-            return Ok(Some(refusal));
+        if let Some(rejection) = command.command.result_from_ownership(line, command.owner_epoch) {
+            return Ok(Some(rejection));
         }
         match row {
             None => Err(ReadFault::Corrupt { what: "owned vault has no row" }.into()),

@@ -243,7 +243,7 @@ pub fn unreadable_status(shard: ShardId) -> ReplicaStatus {
     let (row, local) = (ShardRow::default(), LocalState::default());
     let hard_state = HardState::default();
     let head = ShardHead { shard, row, local, hard_state, last_index: 0 };
-    ReplicaStatus { is_damaged: true, ..head.into_status(0) }
+    ReplicaStatus { is_corrupt: true, ..head.into_status(0) }
 }
 
 /// Reads entries `low..=high`, all of which must exist.

@@ -91,7 +91,7 @@ impl ClusterClock {
     /// Returns the skew of each recently measured peer in nanoseconds. Positive means ahead of the local clock.
     pub fn skews_ns(&self, now: Now) -> Vec<(NodeId, i128)> {
         let own = offset(now.wall_ns, now.monotonic_ms);
-        let fresh = self.heard_within(FRESH_MS, now);
+        let fresh = self.contacted_within(FRESH_MS, now);
         fresh.map(|(node, one)| (node, one.offset_ns - own)).collect()
     }
 
@@ -105,14 +105,14 @@ impl ClusterClock {
     pub fn evaluate(&mut self, max_ns: u64, now: Now) -> bool {
         let own = offset(now.wall_ns, now.monotonic_ms);
         let limit = if self.is_off { max_ns / 2 } else { max_ns };
-        let (mut heard, mut differing) = (0, 0);
-        for (_, one) in self.heard_within(FRESH_MS, now) {
+        let (mut received, mut differing) = (0, 0);
+        for (_, one) in self.contacted_within(FRESH_MS, now) {
             let distance_ns = (one.offset_ns - own).abs() - one.error_ns;
-            heard += 1;
+            received += 1;
             differing += usize::from(distance_ns > i128::from(limit));
         }
-        self.is_off = match (differing * 2).cmp(&(heard + 1)) {
-            _ if heard == 0 => self.is_off,
+        self.is_off = match (differing * 2).cmp(&(received + 1)) {
+            _ if received == 0 => self.is_off,
             Ordering::Greater => true,
             Ordering::Equal => self.is_off,
             Ordering::Less => false,
@@ -181,11 +181,11 @@ impl ClusterClock {
             let error_ns = one.error_ns + MILLISECOND_NS;
             (one.offset_ns - error_ns, one.offset_ns + error_ns)
         };
-        let others = self.heard_within(KNOWN_MS, now).map(|(_, one)| span(one));
+        let others = self.contacted_within(KNOWN_MS, now).map(|(_, one)| span(one));
         others.chain([(own_offset, own_offset)]).collect()
     }
 
-    fn heard_within(&self, ms: u64, now: Now) -> impl Iterator<Item = (NodeId, Measurement)> {
+    fn contacted_within(&self, ms: u64, now: Now) -> impl Iterator<Item = (NodeId, Measurement)> {
         let is_new = move |one: &Measurement| now.monotonic_ms.saturating_sub(one.at_ms) <= ms;
         let measured = self.measured.iter().map(|(node, one)| (*node, *one));
         measured.filter(move |(_, one)| is_new(one))
@@ -250,7 +250,7 @@ mod tests {
         }
     }
 
-    fn heard(members: usize, ahead_ms: &[i64]) -> ClusterClock {
+    fn received(members: usize, ahead_ms: &[i64]) -> ClusterClock {
         let mut clock = ClusterClock::new(members);
         note(&mut clock, ahead_ms, 2, 1_000);
         clock
@@ -272,50 +272,50 @@ mod tests {
     #[test]
     fn cluster_time_ignores_one_faulty_clock() {
         for wrong in [2 * HOUR_MS, YEARS_MS, -2 * HOUR_MS, -YEARS_MS] {
-            let mut clock = heard(3, &[0, 0]);
+            let mut clock = received(3, &[0, 0]);
             assert!(is_true(&mut clock, 1_000, 0));
             assert!(is_true(&mut clock, 1_001, wrong), "its own clock jumps by {wrong}");
             assert!(is_true(&mut clock, 1_002, 0), "and back");
-            assert!(is_true(&mut heard(3, &[0, wrong]), 1_000, 0), "a peer's clock is wrong");
-            assert!(is_true(&mut heard(5, &[0, wrong, 0, 0]), 1_000, wrong), "two of five are");
+            assert!(is_true(&mut received(3, &[0, wrong]), 1_000, 0), "a peer's clock is wrong");
+            assert!(is_true(&mut received(5, &[0, wrong, 0, 0]), 1_000, wrong), "two of five are");
             // The third of three is down: the agreed time continues.
-            let mut clock = heard(3, &[0]);
+            let mut clock = received(3, &[0]);
             assert!(is_true(&mut clock, 1_000, 0));
             let (ahead_ms, is_agreed) = reported(&mut clock, 60_000, wrong);
             assert!(ahead_ms.abs() <= 5 && !is_agreed, "{ahead_ms}");
         }
         // Small differences are ignored, so that time advances evenly.
-        assert_eq!(reported(&mut heard(3, &[0, 0]), 1_000, 400), (400, true));
-        assert_eq!(reported(&mut heard(3, &[-300, 300]), 1_000, -400), (-400, true));
+        assert_eq!(reported(&mut received(3, &[0, 0]), 1_000, 400), (400, true));
+        assert_eq!(reported(&mut received(3, &[-300, 300]), 1_000, -400), (-400, true));
     }
 
     #[test]
     fn cluster_time_without_majority_is_earliest_and_not_agreed() {
         let day_ms = 24 * HOUR_MS;
         // After a start, one other node of three was measured.
-        assert_eq!(reported(&mut heard(3, &[40 * day_ms]), 1_000, 0), (0, false));
-        let (ahead_ms, is_agreed) = reported(&mut heard(3, &[0]), 1_000, 40 * day_ms);
+        assert_eq!(reported(&mut received(3, &[40 * day_ms]), 1_000, 0), (0, false));
+        let (ahead_ms, is_agreed) = reported(&mut received(3, &[0]), 1_000, 40 * day_ms);
         assert!(ahead_ms.abs() <= 5 && !is_agreed);
-        assert!(!reported(&mut heard(2, &[40 * day_ms]), 1_000, 0).1, "one of two is wrong");
-        assert!(!reported(&mut heard(3, &[]), 1_000, 0).1, "nobody was heard");
-        let (ahead_ms, is_agreed) = reported(&mut heard(5, &[0]), 1_000, day_ms);
+        assert!(!reported(&mut received(2, &[40 * day_ms]), 1_000, 0).1, "one of two is wrong");
+        assert!(!reported(&mut received(3, &[]), 1_000, 0).1, "nobody was heard");
+        let (ahead_ms, is_agreed) = reported(&mut received(5, &[0]), 1_000, day_ms);
         assert!(ahead_ms.abs() <= 5 && !is_agreed, "too few were, and one is wrong");
-        assert!(!reported(&mut heard(3, &[-day_ms, day_ms, 9 * day_ms]), 1_000, 0).1, "all differ");
-        assert_eq!(reported(&mut heard(1, &[]), 1_000, day_ms), (day_ms, true), "a node alone");
+        assert!(!reported(&mut received(3, &[-day_ms, day_ms, 9 * day_ms]), 1_000, 0).1, "all differ");
+        assert_eq!(reported(&mut received(1, &[]), 1_000, day_ms), (day_ms, true), "a node alone");
         // Right after a start, before the node knows its shards, its own clock must not count as agreed on.
-        let mut clock = heard(MEMBERS_UNKNOWN, &[]);
+        let mut clock = received(MEMBERS_UNKNOWN, &[]);
         assert_eq!(reported(&mut clock, 1_000, day_ms), (day_ms, false));
         clock.set_members(3);
         note(&mut clock, &[0], 2, 1_000);
         let (ahead_ms, is_agreed) = reported(&mut clock, 1_000, day_ms);
         assert!(ahead_ms.abs() <= 5 && !is_agreed);
         // The third is measured, which shows whose clock is wrong.
-        let mut clock = heard(3, &[0]);
+        let mut clock = received(3, &[0]);
         reported(&mut clock, 1_000, 40 * day_ms);
         note(&mut clock, &[0, 0], 2, 1_100);
         assert!(is_true(&mut clock, 1_100, 40 * day_ms));
         // A node without a recent measurement no longer counts.
-        let mut clock = heard(3, &[0, 0]);
+        let mut clock = received(3, &[0, 0]);
         assert!(is_true(&mut clock, 1_000 + KNOWN_MS, 0));
         let (ahead_ms, is_agreed) = reported(&mut clock, 1_001 + KNOWN_MS, YEARS_MS);
         assert!(ahead_ms.abs() <= 5 && !is_agreed);
@@ -324,7 +324,7 @@ mod tests {
     #[test]
     fn cluster_time_is_estimate_until_majority_is_measured() {
         // Two of five clocks have the same skew, and one of them has measured only the other since it started.
-        let mut clock = heard(5, &[YEARS_MS]);
+        let mut clock = received(5, &[YEARS_MS]);
         let is_guess = |clock: &mut ClusterClock, ms| clock.time(at(ms, YEARS_MS)).is_guess;
         assert!(is_guess(&mut clock, 1_000));
         note(&mut clock, &[YEARS_MS, 0], 2, 1_100);
@@ -337,13 +337,13 @@ mod tests {
         assert!(is_true(&mut clock, 1_200, YEARS_MS));
         let later = 1_201 + KNOWN_MS;
         assert!(!is_guess(&mut clock, later), "the agreed time advances without new measurements");
-        assert!(is_guess(&mut heard(MEMBERS_UNKNOWN, &[0, 0, 0, 0]), 1_000));
-        assert!(!is_guess(&mut heard(1, &[]), 1_000), "a single node is its own majority");
+        assert!(is_guess(&mut received(MEMBERS_UNKNOWN, &[0, 0, 0, 0]), 1_000));
+        assert!(!is_guess(&mut received(1, &[]), 1_000), "a single node is its own majority");
     }
 
     #[test]
     fn cluster_time_does_not_treat_median_as_agreed() {
-        let mut clock = heard(3, &[HOUR_MS, YEARS_MS]);
+        let mut clock = received(3, &[HOUR_MS, YEARS_MS]);
         assert!(!reported(&mut clock, 1_000, 0).1, "all three differ");
         assert_eq!(clock.agreed_ns(at(1_000, 0)), None, "irreversible actions must wait");
         // The node gets a larger shard: two of its five clocks are wrong, and none of them was agreed on before.
@@ -357,7 +357,7 @@ mod tests {
     #[test]
     fn replaced_node_does_not_count_twice() {
         // The same machine under three node IDs, and one healthy peer.
-        let mut clock = heard(3, &[HOUR_MS, HOUR_MS, HOUR_MS, 0]);
+        let mut clock = received(3, &[HOUR_MS, HOUR_MS, HOUR_MS, 0]);
         assert!(!is_true(&mut clock.clone(), 1_000, 0));
         clock.retain(|node| node.0 >= 3);
         assert!(is_true(&mut clock, 1_000, 0) && !clock.evaluate(MAX_NS, at(1_000, 0)));
@@ -381,7 +381,7 @@ mod tests {
         assert!(is_off(&[9_000, 9_000, 9_000, 0], 2), "three of five");
         assert!(!is_off(&[2_000, 2_000], 4_000), "the messages may have taken that long");
         assert!(is_off(&[9_000, 9_000], 4_000));
-        let mut clock = heard(3, &[0, 0]);
+        let mut clock = received(3, &[0, 0]);
         assert!(
             !clock.evaluate(MAX_NS, at(1_000, 0)) && clock.evaluate(MAX_NS, at(1_001, HOUR_MS))
         );
@@ -389,7 +389,7 @@ mod tests {
 
     #[test]
     fn skew_verdict_persists_without_measurements_and_has_hysteresis() {
-        let mut clock = heard(3, &[9_000, 9_000]);
+        let mut clock = received(3, &[9_000, 9_000]);
         assert!(clock.evaluate(MAX_NS, at(1_000, 0)) && clock.is_off());
         let later = at(61_000, 0);
         assert!(clock.evaluate(MAX_NS, later), "nobody was heard since");
@@ -405,7 +405,7 @@ mod tests {
 
     #[test]
     fn skew_verdict_persists_with_only_one_peer_measured() {
-        let mut clock = heard(3, &[9_000, 9_000]);
+        let mut clock = received(3, &[9_000, 9_000]);
         assert!(clock.evaluate(MAX_NS, at(1_000, 0)));
         // The other peer leads no shard, so this node sends it no messages.
         note(&mut clock, &[9_000], 2, 61_000);
@@ -421,7 +421,7 @@ mod tests {
 
     #[test]
     fn precise_measurement_briefly_outranks_newer_imprecise_one() {
-        let mut clock = heard(3, &[10]);
+        let mut clock = received(3, &[10]);
         let skew = |clock: &ClusterClock, now| clock.skews_ns(at(now, 0))[0].1 / MILLISECOND_NS;
         note(&mut clock, &[70], 200, 1_000);
         assert_eq!(skew(&clock, 1_000), 10);

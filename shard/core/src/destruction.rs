@@ -404,7 +404,7 @@ mod tests {
             add_vault(&mut rows, vault, GONE, OwnedState::Active, Some(GONE));
         }
         add_vault(&mut rows, other, STAYS, OwnedState::Active, Some(STAYS));
-        let mut view = CorruptRows { rows, damaged: owned_row_key(GONE, second) };
+        let mut view = CorruptRows { rows, corrupt: owned_row_key(GONE, second) };
         loop {
             let step = next_step(&view, GONE);
             if take(&mut view.rows, step) {
@@ -423,7 +423,7 @@ mod tests {
         let [own, other] = [1, 2].map(|number| VaultRef::new(7, number));
         add_vault(&mut rows, own, GONE, OwnedState::Active, None);
         add_vault(&mut rows, other, STAYS, OwnedState::Active, None);
-        let mut view = CorruptRows { rows, damaged: owned_row_key(GONE, own) };
+        let mut view = CorruptRows { rows, corrupt: owned_row_key(GONE, own) };
         loop {
             let step = next_step(&view, GONE);
             if take(&mut view.rows, step) {

@@ -130,8 +130,8 @@ mod tests {
 
     /// Compares every quarter of a second for `seconds`; returns for how many of them the disk was slow.
     fn slow_seconds(disk: &mut SyncComparison, from_s: u64, seconds: u64, own_us: u64) -> u64 {
-        let asked = (0..seconds * 4).map(|quarter| from_s * 1_000 + quarter * 250);
-        asked.filter(|now_ms| disk.compare(own_us, &[3_000, 5_000], *now_ms)).count() as u64 / 4
+        let requested = (0..seconds * 4).map(|quarter| from_s * 1_000 + quarter * 250);
+        requested.filter(|now_ms| disk.compare(own_us, &[3_000, 5_000], *now_ms)).count() as u64 / 4
     }
 
     #[test]

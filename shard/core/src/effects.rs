@@ -9,7 +9,7 @@ use ledger_types::{NodeId, ReplicaId, ShardId};
 use crate::entry::LogEntry;
 use crate::lease::Lease;
 pub use crate::raft_state::{ConfState, HardState, Replica};
-use crate::refused_message::RejectedMessage;
+use crate::rejected_message::RejectedMessage;
 use crate::snapshot::{SnapshotId, SnapshotManifest};
 
 /// The executor's handle for one waiting request; the core only passes it back.
@@ -240,7 +240,7 @@ pub enum Input {
         place: (u32, u64),
     },
     /// Local rows of the shard's state are unreadable, or its next entry cannot be applied.
-    Damaged {
+    Corrupt {
         shard: ShardId,
         /// The state machine stopped before its next entry. Otherwise it continues as long as it can.
         is_stopped: bool,
@@ -392,7 +392,7 @@ pub struct FetchLog {
 
 /// Why the local replica rejects a proposal or read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Refusal {
+pub enum Rejection {
     /// This node does not lead the shard; the leader's node, if known.
     NotLeader(Option<NodeId>),
     /// The shard has no replica on this node.
@@ -416,7 +416,7 @@ pub enum Refusal {
 #[allow(missing_docs, reason = "fields are named after what they hold")]
 pub struct Reply {
     pub token: Token,
-    pub refusal: Refusal,
+    pub rejection: Rejection,
 }
 
 /// The request that an applied command completes.
@@ -436,7 +436,7 @@ pub struct ReadResponse {
     /// Token that identifies the read request.
     pub token: Token,
     /// The applied index, which is at or above the read index, or the rejection.
-    pub result: Result<u64, Refusal>,
+    pub result: Result<u64, Rejection>,
 }
 
 /// A replica's Raft role.
@@ -500,7 +500,7 @@ pub struct ReplicaStatus {
     /// For a leader: how many entries its slowest member is behind, including one that is down.
     pub lag_max: u64,
     /// For a leader: members that have not responded within the last election timeout.
-    pub silent_members: u64,
+    pub unresponsive_members: u64,
     /// Number of committed entries not yet applied locally, based on the commit index that leaders have reported since
     /// startup. `None` if no leader has reported one.
     pub behind: Option<u64>,
@@ -526,7 +526,7 @@ pub struct ReplicaStatus {
     /// The shard is idle: the replica keeps its role and its leader, but does not tick.
     pub is_quiesced: bool,
     /// The replica's rows are corrupt, or it cannot apply its log. Its state will be rebuilt from another replica.
-    pub is_damaged: bool,
+    pub is_corrupt: bool,
 }
 
 impl ReplicaStatus {
@@ -573,7 +573,7 @@ pub struct Effects {
     /// Shards whose role, term, leader, members, snapshot or quiescence changed.
     pub changed: Vec<ReplicaStatus>,
     /// Rejected messages of other nodes, and why.
-    pub refused: Vec<RejectedMessage>,
+    pub rejected: Vec<RejectedMessage>,
     /// How many of the `messages` are Raft heartbeats.
     pub heartbeats: u64,
 }

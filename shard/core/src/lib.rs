@@ -23,7 +23,7 @@ pub mod query;
 pub mod quorum_contact;
 pub mod quorum_recovery;
 mod raft_state;
-pub mod refused_message;
+pub mod rejected_message;
 mod replica;
 pub mod rows;
 pub mod snapshot;

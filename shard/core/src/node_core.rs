@@ -12,7 +12,7 @@ use ledger_types::{NodeId, ReplicaId, ShardId};
 
 use crate::core_config::CoreConfig;
 use crate::effects::{
-    Effects, Input, Now, RaftMessage, ReadResponse, Refusal, ReplicaBoot, ReplicaStatus, Reply,
+    Effects, Input, Now, RaftMessage, ReadResponse, Rejection, ReplicaBoot, ReplicaStatus, Reply,
     StoppedReplica,
 };
 use crate::peers::{Peers, Ping};
@@ -102,15 +102,15 @@ impl NodeCore {
             Input::Start(boot) => self.start(*boot),
             Input::Propose { shard, token, command, deadline_ms } => match self.visit(shard) {
                 Some(replica) => replica.propose(token, command, deadline_ms),
-                None => effects.replies.push(Reply { token, refusal: Refusal::NoReplica }),
+                None => effects.replies.push(Reply { token, rejection: Rejection::NoReplica }),
             },
             Input::Read { shard, token, deadline_ms } => match self.visit(shard) {
                 Some(replica) => replica.read(token, deadline_ms),
-                None => effects.reads.push(ReadResponse { token, result: Err(Refusal::NoReplica) }),
+                None => effects.reads.push(ReadResponse { token, result: Err(Rejection::NoReplica) }),
             },
             Input::AwaitApplied { shard, token, index } => match self.visit(shard) {
                 Some(replica) => replica.await_applied(token, index),
-                None => effects.reads.push(ReadResponse { token, result: Err(Refusal::NoReplica) }),
+                None => effects.reads.push(ReadResponse { token, result: Err(Rejection::NoReplica) }),
             },
             Input::Message { from, message } => self.message(from, now, &message, effects),
             Input::Persisted { shard, ready } => self.started(shard).persisted(ready, effects),
@@ -141,7 +141,7 @@ impl NodeCore {
                 Some(replica) => replica.snapshot_fetched(id, verified, effects),
                 None => effects.discards.push((shard, id)),
             },
-            Input::Damaged { shard, is_stopped } => self.tell(shard, |one| one.damaged(is_stopped)),
+            Input::Corrupt { shard, is_stopped } => self.tell(shard, |one| one.corrupt(is_stopped)),
             Input::LogCorrupt { shard } => self.tell(shard, |one| one.log_corrupt(effects)),
             Input::NameMembers { shard, members } => {
                 self.tell(shard, |one| one.name_members(&members));
@@ -246,14 +246,14 @@ impl NodeCore {
 
     fn message(&mut self, from: NodeId, now: Now, message: &RaftMessage, effects: &mut Effects) {
         if let Some(ping) = Ping::decode(message) {
-            return self.peers.heard_ping(from, ping, message.is_catching_up);
+            return self.peers.received_ping(from, ping, message.is_catching_up);
         }
         let Some(replica) = self.shards.get_mut(&message.shard) else { return };
         self.dirty.insert(message.shard);
         replica.resume_timers(&self.peers);
         // Track only members: leadership is transferred only to them, and the number of unknown peers is unbounded.
         if replica.has_member_on(from) {
-            self.peers.heard_member(from, message.is_catching_up);
+            self.peers.record_member_contact(from, message.is_catching_up);
         }
         replica.step(from, now, message, &self.peers, effects);
     }

@@ -46,7 +46,7 @@ impl Ping {
 #[derive(Debug, Default)]
 struct Peer {
     /// Ticks since the peer's last message.
-    silent_ticks: usize,
+    ticks_since_contact: usize,
     /// Boot counter in the peer's last ping.
     boot_counter: Option<u64>,
     /// The local quiesced replicas that rely on the peer's pings.
@@ -86,29 +86,29 @@ impl Peers {
     }
 
     /// Ticks since the last message of a node; the timeout if none is remembered.
-    pub(crate) fn silent_ticks(&self, node: NodeId) -> usize {
-        self.peers.get(&node).map_or(self.timeout_ticks, |peer| peer.silent_ticks)
+    pub(crate) fn ticks_since_contact(&self, node: NodeId) -> usize {
+        self.peers.get(&node).map_or(self.timeout_ticks, |peer| peer.ticks_since_contact)
     }
 
     pub(crate) fn is_live(&self, node: NodeId) -> bool {
-        self.silent_ticks(node) < self.timeout_ticks
+        self.ticks_since_contact(node) < self.timeout_ticks
     }
 
     /// True if the node is live and has not restarted since it sent this boot counter.
     pub(crate) fn is_running(&self, node: NodeId, boot_counter: u64) -> bool {
-        let peer = self.peers.get(&node).filter(|peer| peer.silent_ticks < self.timeout_ticks);
+        let peer = self.peers.get(&node).filter(|peer| peer.ticks_since_contact < self.timeout_ticks);
         peer.is_some_and(|peer| peer.boot_counter == Some(boot_counter))
     }
 
     /// Records a message from a node that has a replica of the message's shard.
-    pub(crate) fn heard_member(&mut self, node: NodeId, is_lagging: bool) {
-        self.heard(node).has_traffic = true;
+    pub(crate) fn record_member_contact(&mut self, node: NodeId, is_lagging: bool) {
+        self.received(node).has_traffic = true;
         self.set_lagging(node, is_lagging);
     }
 
     /// Records a ping. A delayed ping of an earlier process counts as one more restart, which only costs a check.
-    pub(crate) fn heard_ping(&mut self, node: NodeId, ping: Ping, is_lagging: bool) {
-        let peer = self.heard(node);
+    pub(crate) fn received_ping(&mut self, node: NodeId, ping: Ping, is_lagging: bool) {
+        let peer = self.received(node);
         peer.has_changed |= peer.boot_counter.replace(ping.boot_counter) != Some(ping.boot_counter);
         peer.is_reply_due |= ping.wants_reply;
         // Track only members: leadership is transferred only to them, and the number of unknown peers is unbounded.
@@ -117,9 +117,9 @@ impl Peers {
         }
     }
 
-    fn heard(&mut self, node: NodeId) -> &mut Peer {
+    fn received(&mut self, node: NodeId) -> &mut Peer {
         let peer = self.peers.entry(node).or_default();
-        peer.has_changed |= mem::take(&mut peer.silent_ticks) >= self.timeout_ticks;
+        peer.has_changed |= mem::take(&mut peer.ticks_since_contact) >= self.timeout_ticks;
         peer
     }
 
@@ -127,13 +127,13 @@ impl Peers {
         if is_lagging {
             self.lagging.insert(node);
         } else if self.lagging.remove(&node) {
-            self.heard(node).has_changed = true;
+            self.received(node).has_changed = true;
         }
     }
 
     /// Records that a quiesced replica relies on the pings of a node.
     pub(crate) fn add_dependent(&mut self, node: NodeId, shard: ShardId) {
-        let silent = || Peer { silent_ticks: self.timeout_ticks, ..Peer::default() };
+        let silent = || Peer { ticks_since_contact: self.timeout_ticks, ..Peer::default() };
         self.peers.entry(node).or_insert_with(silent).dependents.insert(shard);
     }
 
@@ -150,11 +150,11 @@ impl Peers {
         self.ticks_since_ping = self.ticks_since_ping.saturating_add(1);
         let mut affected = Vec::new();
         self.peers.retain(|_, peer| {
-            peer.silent_ticks = peer.silent_ticks.saturating_add(1);
-            if mem::take(&mut peer.has_changed) || peer.silent_ticks == self.timeout_ticks {
+            peer.ticks_since_contact = peer.ticks_since_contact.saturating_add(1);
+            if mem::take(&mut peer.has_changed) || peer.ticks_since_contact == self.timeout_ticks {
                 affected.extend(&peer.dependents);
             }
-            peer.silent_ticks < self.timeout_ticks || !peer.dependents.is_empty()
+            peer.ticks_since_contact < self.timeout_ticks || !peer.dependents.is_empty()
         });
         affected
     }
@@ -188,14 +188,14 @@ mod tests {
     #[test]
     fn dependents_are_reported_once_for_silence_return_and_restart() {
         let mut peers = Peers::new(&CoreConfig::default());
-        peers.heard_ping(NODE, ping(1), false);
+        peers.received_ping(NODE, ping(1), false);
         peers.tick();
         peers.add_dependent(NODE, ShardId(7));
         let reported: Vec<usize> = (2..30).filter(|_| !peers.tick().is_empty()).collect();
         assert_eq!(reported, [10]);
         assert!(!peers.is_running(NODE, 1));
         for (boot_counter, is_reported) in [(1, true), (1, false), (2, true), (2, false)] {
-            peers.heard_ping(NODE, ping(boot_counter), false);
+            peers.received_ping(NODE, ping(boot_counter), false);
             assert_eq!(peers.tick() == [ShardId(7)], is_reported, "boot {boot_counter}");
         }
         assert!(peers.is_running(NODE, 2) && !peers.is_running(NODE, 1));
@@ -205,7 +205,7 @@ mod tests {
     fn unknown_peer_gets_one_reply_and_is_forgotten() {
         let config = CoreConfig { boot_counter: 9, ..CoreConfig::default() };
         let (mut peers, mut sent) = (Peers::new(&config), Vec::new());
-        peers.heard_ping(NODE, ping(1), true);
+        peers.received_ping(NODE, ping(1), true);
         for _ in 0..config.election_ticks {
             peers.tick();
             peers.send_pings(&config, &mut sent);

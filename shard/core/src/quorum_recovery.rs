@@ -206,15 +206,15 @@ mod tests {
     #[test]
     fn failing_vaults_are_found_by_bisection() {
         let vaults: Vec<VaultRef> = (0..1000).map(|number| VaultRef::new(1, number)).collect();
-        for damaged in [&[][..], &[0], &[999], &[0, 1, 500, 999]] {
-            let damaged: BTreeSet<VaultRef> =
-                damaged.iter().map(|&number| VaultRef::new(1, number)).collect();
+        for corrupt in [&[][..], &[0], &[999], &[0, 1, 500, 999]] {
+            let corrupt: BTreeSet<VaultRef> =
+                corrupt.iter().map(|&number| VaultRef::new(1, number)).collect();
             let mut tries = 0;
             let found = failing_vaults(&vaults, |part| {
                 tries += 1;
-                Ok::<bool, ()>(part.iter().any(|vault| damaged.contains(vault)))
+                Ok::<bool, ()>(part.iter().any(|vault| corrupt.contains(vault)))
             });
-            assert_eq!(found, Ok(damaged));
+            assert_eq!(found, Ok(corrupt));
             assert!(tries < 100, "{tries}");
         }
         assert_eq!(failing_vaults(&vaults, |_| Err("the disk")), Err("the disk"));

@@ -39,11 +39,11 @@ use raft_prost::Message as _;
 use crate::core_config::CoreConfig;
 use crate::effects::{
     CommittedEntries, Effects, HardState, Lane, Now, OutMessage, Persist, ProposedCommand,
-    RaftMessage, Refusal, Reply, Role, Token,
+    RaftMessage, Rejection, Reply, Role, Token,
 };
 use crate::entry::{EntryKind, LogEntry};
 use crate::peers::Peers;
-use crate::refused_message::RejectedMessage;
+use crate::rejected_message::RejectedMessage;
 
 use closing::Closing;
 use invariants::check_hard_state;
@@ -55,7 +55,7 @@ use proposals::Proposal;
 use quiescence::Quiescence;
 pub(crate) use quiescence::WakePriority;
 use reads::{ReadRound, WaitingRead};
-use repair::Damage;
+use repair::Corruption;
 use snapshots::IncomingSnapshot;
 use storage::{LogStorage, from_raft_entry, seal};
 use throttle::Throttle;
@@ -127,7 +127,7 @@ pub(crate) struct RaftReplica {
     /// A snapshot being received.
     incoming: Option<IncomingSnapshot>,
     /// Set while the local state is corrupt.
-    damage: Option<Damage>,
+    corruption: Option<Corruption>,
     /// Entries acknowledged up to this term may be missing from the log; 0 for none.
     lost_term: u64,
     /// Set if the replica is shutting down, which it does once no I/O is outstanding.
@@ -137,7 +137,7 @@ pub(crate) struct RaftReplica {
     /// The leader's log is truncated up to this index.
     leader_log_floor: u64,
     /// The highest commit index that a leader reported; `None` until one has since the start.
-    heard_commit: Option<u64>,
+    received_commit: Option<u64>,
     ticks_since_truncation: u32,
     /// Entries or bytes that make a truncation worthwhile.
     truncation_batch: (u64, u64),
@@ -206,15 +206,15 @@ impl RaftReplica {
                 // It may be from a new, unknown leader, which is accepted only once the old one is unresponsive.
                 self.note_activity();
                 let shard = self.shard;
-                effects.refused.push(RejectedMessage { shard, from, fault });
-                return self.ask_members(effects);
+                effects.rejected.push(RejectedMessage { shard, from, fault });
+                return self.query_members(effects);
             }
         };
         self.observe_message(&mut decoded, message, peers);
         match decoded.get_msg_type() {
             // A corrupt replica would transfer leadership back immediately. A new leader that is leaving its shard
             // would then retry the transfer each time, before it learns of the corruption.
-            MessageType::MsgTimeoutNow if self.damage.is_some() || self.is_voting_suspended() => {
+            MessageType::MsgTimeoutNow if self.corruption.is_some() || self.is_voting_suspended() => {
                 return;
             }
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
@@ -244,7 +244,7 @@ impl RaftReplica {
         if self.raw.raft.leader_id == message.from.0 {
             self.ticks_leaderless = 0;
             self.leader_log_floor = self.leader_log_floor.max(message.log_floor);
-            self.heard_commit = self.heard_commit.max(Some(reported.max(message.commit)));
+            self.received_commit = self.received_commit.max(Some(reported.max(message.commit)));
         }
     }
 
@@ -316,7 +316,7 @@ impl RaftReplica {
             self.handle_ready(ready, effects);
         }
         self.truncate(effects);
-        self.answer_confirmed(effects);
+        self.reply_confirmed(effects);
         let wanted = self.raw.store().cache.take_wanted();
         if !wanted.is_empty() {
             self.request_fetches(wanted, effects);
@@ -340,7 +340,7 @@ impl RaftReplica {
 
     /// True while committed entries do not reach the state machine.
     fn is_machine_stopped(&self) -> bool {
-        self.damage.as_ref().is_some_and(Damage::stops_machine)
+        self.corruption.as_ref().is_some_and(Corruption::stops_machine)
     }
 
     /// True from the moment at which the replica must not send anything.
@@ -391,7 +391,7 @@ impl RaftReplica {
         }
         // The synchronous advance function panics if it produces leader messages (trap 4).
         self.raw.advance_append_async(ready);
-        self.hand_to_apply(committed, effects);
+        self.submit_to_apply(committed, effects);
         if must_sync || !self.unpersisted.is_empty() {
             let waiting = PendingReady { ready: number, messages, has_entries, must_sync };
             self.unpersisted.push_back(waiting);
@@ -402,7 +402,7 @@ impl RaftReplica {
         }
     }
 
-    fn hand_to_apply(&mut self, committed: Vec<eraftpb::Entry>, effects: &mut Effects) {
+    fn submit_to_apply(&mut self, committed: Vec<eraftpb::Entry>, effects: &mut Effects) {
         if committed.is_empty() {
             return;
         }
@@ -419,8 +419,8 @@ impl RaftReplica {
                         let (shard, index) = (self.shard, entry.index);
                         effects.proposed.push(ProposedCommand { shard, index, position, token });
                     } else {
-                        let refusal = Refusal::OutcomeUnknown;
-                        effects.replies.push(Reply { token, refusal });
+                        let rejection = Rejection::OutcomeUnknown;
+                        effects.replies.push(Reply { token, rejection });
                     }
                 }
             }
@@ -468,8 +468,8 @@ impl RaftReplica {
                 message.entries.iter_mut().for_each(|entry| seal(self.shard, entry));
             }
             let Some(node) = self.node_of(message.to) else { continue };
-            if self.damage.is_some() {
-                self.ask_for_repair(&mut message);
+            if self.corruption.is_some() {
+                self.request_repair(&mut message);
             }
             if message.get_msg_type() == MessageType::MsgHeartbeat {
                 self.mark_heartbeat(&mut message);
@@ -513,7 +513,7 @@ impl RaftReplica {
 
     /// The leader's node, if the leader is known and responsive.
     fn leader_node(&self) -> Option<NodeId> {
-        self.node_of(self.raw.raft.leader_id).filter(|_| !self.is_leader_silent())
+        self.node_of(self.raw.raft.leader_id).filter(|_| !self.is_leader_unresponsive())
     }
 }
 

@@ -215,13 +215,13 @@ mod tests {
         assert!(matches!(count, Err(DecodeError::TooLong { field: "snapshot files", .. })));
         for family in [Family::Meta as u8, Family::Raft as u8, 99] {
             let field = "snapshot file family";
-            let refused = DecodeError::UnknownValue { field, value: family.into() };
-            assert_eq!(change(lines_at, &[family]), Err(refused));
+            let rejected = DecodeError::UnknownValue { field, value: family.into() };
+            assert_eq!(change(lines_at, &[family]), Err(rejected));
         }
         let over = change(lines_at + 9, &(FILE_BYTES_MAX + 1).to_be_bytes());
         assert!(matches!(over, Err(DecodeError::Invalid { field: "snapshot file bytes", .. })));
         let long = vec![0; MANIFEST_BYTES_MAX + 1];
-        let refused = SnapshotManifest::decode(&long);
-        assert!(matches!(refused, Err(DecodeError::TooLong { field: "snapshot manifest", .. })));
+        let rejected = SnapshotManifest::decode(&long);
+        assert!(matches!(rejected, Err(DecodeError::TooLong { field: "snapshot manifest", .. })));
     }
 }

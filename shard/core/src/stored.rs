@@ -243,7 +243,7 @@ mod tests {
         #[test]
         fn anchor_search_finds_nearest_anchors(
             heights in prop::collection::btree_set(1..4000u64, 1..20),
-            asked in prop::collection::vec(0..4200u64, 40),
+            requested in prop::collection::vec(0..4200u64, 40),
         ) {
             let mut machine = Machine::new();
             let (newest, stored) = (*heights.last().unwrap(), heights.iter().rev().skip(1));
@@ -254,7 +254,7 @@ mod tests {
             }));
             let row = VaultRow { tree_anchor: anchor(newest), ..machine.vault_row(vault()) };
             let anchors = Anchors { view: &machine.rows, vault: vault(), row: &row };
-            for height in asked.into_iter().chain(heights.iter().copied()) {
+            for height in requested.into_iter().chain(heights.iter().copied()) {
                 let above = heights.range(height..).next().map(|height| anchor(*height));
                 prop_assert_eq!(anchors.at_or_above(height), Ok(above));
                 let below = heights.range(..=height).next_back().map(|height| anchor(*height));

@@ -140,13 +140,13 @@ impl StateView for MemoryRows {
 pub(crate) struct CorruptRows {
     pub rows: MemoryRows,
     /// The key of the unreadable row.
-    pub damaged: Vec<u8>,
+    pub corrupt: Vec<u8>,
 }
 
 #[cfg(test)]
 impl StateView for CorruptRows {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, ReadFault> {
-        match key == self.damaged {
+        match key == self.corrupt {
             true => Err(ReadFault::Io("bad block".to_owned())),
             false => self.rows.get(family, key),
         }
@@ -161,7 +161,7 @@ impl StateView for CorruptRows {
     ) -> Result<(), ReadFault> {
         let mut is_met = false;
         self.rows.scan(family, from, to, &mut |key, value| {
-            is_met = key == self.damaged;
+            is_met = key == self.corrupt;
             !is_met && visit(key, value)
         })?;
         if is_met { Err(ReadFault::Io("bad block".to_owned())) } else { Ok(()) }

@@ -101,10 +101,10 @@ fn load_shard_reads_term_runs_and_unapplied_entries() {
 
 #[test]
 fn inconsistent_rows_exclude_only_their_shard() {
-    let refused = |what: &str, damage: &dyn Fn(&Store)| {
+    let rejected = |what: &str, corruption: &dyn Fn(&Store)| {
         let (_directory, store) = new_store();
         grown(&store, 20);
-        damage(&store);
+        corruption(&store);
         let error = load_shard(&store, NODE, SHARD).unwrap_err();
         assert!(
             matches!(error, BootError::Shard(ShardRowsError::Corrupt { shard: SHARD, .. })),
@@ -116,20 +116,20 @@ fn inconsistent_rows_exclude_only_their_shard() {
         let reported: Vec<_> =
             hibernated.iter().map(|one| (one.shard, one.is_readable())).collect();
         assert_eq!(reported[1], (ShardId(9), true), "{what}");
-        hibernated[0].is_damaged
+        hibernated[0].is_corrupt
     };
     // Corruption that is detectable without reading the log is found at startup, the rest when the shard is opened.
-    let at_start = |what: &str, damage: &dyn Fn(&Store)| {
-        assert!(refused(what, damage), "{what}");
+    let at_start = |what: &str, corruption: &dyn Fn(&Store)| {
+        assert!(rejected(what, corruption), "{what}");
     };
     let remove = |store: &Store, index| {
         put(store, Family::Raft, raft_entry_key(SHARD, index), None);
     };
-    assert!(!refused("entry 33 is missing", &|store| remove(store, 33)));
+    assert!(!rejected("entry 33 is missing", &|store| remove(store, 33)));
     at_start("applied index 41", &|store| put_applied(store, 41));
     at_start("applied index 4", &|store| put_applied(store, 4));
     at_start("commit index 41", &|store| put_hard_state(store, 9, 41));
-    assert!(!refused("terms are not monotonic", &|store| put_hard_state(store, 8, 12)));
+    assert!(!rejected("terms are not monotonic", &|store| put_hard_state(store, 8, 12)));
     at_start("row is missing from the raft column family", &|store| {
         put(store, Family::Raft, raft_hard_state_key(SHARD), None);
     });
@@ -142,7 +142,7 @@ fn inconsistent_rows_exclude_only_their_shard() {
     put(&store, Family::Raft, raft_local_key(SHARD), Some(vec![9]));
     let error = load_shard(&store, NODE, SHARD).unwrap_err();
     assert!(matches!(error, BootError::Shard(ShardRowsError::Row { shard: SHARD, .. })), "{error}");
-    assert!(load(&store, NODE).unwrap().hibernated[0].is_damaged);
+    assert!(load(&store, NODE).unwrap().hibernated[0].is_corrupt);
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn shard_with_lost_state_keeps_log_and_hard_state() {
     // Entries known to be committed count as applied; the rest still need consensus.
     assert_eq!((record.applied, record.last_index), (12, 40));
     assert_eq!(record.entries, entries[7..]);
-    assert!(load(&store, NODE).unwrap().hibernated[0].is_damaged);
+    assert!(load(&store, NODE).unwrap().hibernated[0].is_corrupt);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use ledger_shard_core::effects::{Input, Refusal};
+use ledger_shard_core::effects::{Input, Rejection};
 use ledger_types::ShardId;
 use parking_lot::Mutex;
 
@@ -59,7 +59,7 @@ impl EventLoop {
             self.proposals.next_shed_ms = now_ms + SHED_INTERVAL_MS;
             for proposal in self.proposals.queue.shed(now_ms) {
                 self.metrics.rejected_busy.fetch_add(1, Ordering::Relaxed);
-                proposal.waiting.answer(Err(Refusal::Busy));
+                proposal.waiting.reply(Err(Rejection::Busy));
             }
         }
     }

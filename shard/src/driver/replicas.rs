@@ -40,7 +40,7 @@ pub(super) struct Replicas {
 impl Replicas {
     /// Tracks `others`, the replicas that do not start immediately. Corrupt ones do not count as hibernated.
     pub(super) fn new(others: &[ReplicaStatus], store: Arc<Store>, node: NodeId) -> Replicas {
-        let whole = others.iter().filter(|status| !status.is_damaged);
+        let whole = others.iter().filter(|status| !status.is_corrupt);
         let hibernated = whole.map(|status| status.shard).collect();
         let (removed, recovering) = (BTreeSet::new(), BTreeMap::new());
         Replicas { hibernated, removed, recovering, store, node }
@@ -67,15 +67,15 @@ impl EventLoop {
         marked: Vec<ShardId>,
     ) {
         self.statuses.changed(others);
-        for status in others.iter().filter(|status| status.is_damaged) {
+        for status in others.iter().filter(|status| status.is_corrupt) {
             self.open_again(status.shard);
         }
         for record in records {
             self.start(record);
         }
         for shard in marked {
-            self.damages.stopped(shard, "failed to finish snapshot installation");
-            self.damages.report(shard, true);
+            self.corruptions.stopped(shard, "failed to finish snapshot installation");
+            self.corruptions.report(shard, true);
         }
     }
 
@@ -111,11 +111,11 @@ impl EventLoop {
             self.inputs.push(Input::Forgot { shard, term });
         }
         if is_stopped {
-            self.damages.stopped(shard, "failed to read the shard's applied state row");
+            self.corruptions.stopped(shard, "failed to read the shard's applied state row");
         }
         // Also covers a replica that was restarted with a partially installed snapshot.
-        if self.damages.is_stopped(shard) {
-            self.inputs.push(Input::Damaged { shard, is_stopped: true });
+        if self.corruptions.is_stopped(shard) {
+            self.inputs.push(Input::Corrupt { shard, is_stopped: true });
         }
         true
     }
@@ -126,7 +126,7 @@ impl EventLoop {
             !is_transient_error(&error.to_string()),
             "resource exhaustion while opening a shard requires a restart: {error}"
         );
-        self.damages.stopped(shard, &error.to_string());
+        self.corruptions.stopped(shard, &error.to_string());
         self.statuses.unreadable(shard);
         false
     }
@@ -193,7 +193,7 @@ pub(super) fn shard_of(input: &Input) -> Option<ShardId> {
         | &Input::ChangeMembers { shard, .. }
         | &Input::SnapshotCreated { shard, .. }
         | &Input::SnapshotProgress { shard, .. }
-        | &Input::Damaged { shard, .. }
+        | &Input::Corrupt { shard, .. }
         | &Input::Forgot { shard, .. }
         | &Input::Repaired { shard, .. }
         | &Input::NotInstalled { shard }

@@ -30,7 +30,7 @@ use crate::ingress::{Event, Gauge, IN_FLIGHT_BYTES_MAX};
 use crate::log_sink::{LogBatch, LogSink};
 use crate::metrics::Metrics;
 use crate::reads::StateReader;
-use crate::refusals::Refusals;
+use crate::rejections::Rejections;
 use crate::snapshots::{SnapshotError, SnapshotStore, WorkerParts, Workers, marked_shards};
 use crate::store::{Store, StoreError};
 use crate::threads::spawn;
@@ -174,7 +174,7 @@ pub(crate) struct Assembly {
 pub(crate) fn assemble(parts: DriverParts, config: DriverConfig) -> Result<Assembly, DriverError> {
     let (shared, events) = shared_state(&parts, &config)?;
     let DriverParts { store, node, records, hibernated, fatal, .. } = parts;
-    let (metrics, damages) = (&shared.metrics, &shared.damages);
+    let (metrics, corruptions) = (&shared.metrics, &shared.corruptions);
     let applier = Arc::new(Mutex::new(Applier::new(config.apply)));
     let workers = Workers::start(WorkerParts {
         node,
@@ -183,18 +183,18 @@ pub(crate) fn assemble(parts: DriverParts, config: DriverConfig) -> Result<Assem
         applier: applier.clone(),
         events: shared.sender.clone(),
         metrics: metrics.clone(),
-        damages: damages.clone(),
+        corruptions: corruptions.clone(),
         scrub_bytes_per_second: config.scrub_bytes_per_second,
         fatal: fatal.clone(),
     })?;
-    let reader = StateReader::new(store.clone(), applier.clone(), damages.clone());
+    let reader = StateReader::new(store.clone(), applier.clone(), corruptions.clone());
     let sink = LogSink::new(store.clone(), metrics.clone(), fatal.clone());
     let stage = ApplyStage {
         store: store.clone(),
         applier,
         listener: parts.blocks,
         metrics: metrics.clone(),
-        damages: damages.clone(),
+        corruptions: corruptions.clone(),
         fatal: fatal.clone(),
         threads: ApplyThreads(config.apply_threads),
         output: ApplyOutput::default(),
@@ -222,11 +222,11 @@ pub(crate) fn assemble(parts: DriverParts, config: DriverConfig) -> Result<Assem
         statuses: StatusWriter::new(&shared),
         replicas: Replicas::new(&hibernated, store.clone(), node),
         clock: parts.clock,
-        refusals: Refusals::new(metrics.clone()),
+        rejections: Rejections::new(metrics.clone()),
         outbox: parts.outbox,
         fetcher: parts.fetcher,
         metrics: metrics.clone(),
-        damages: damages.clone(),
+        corruptions: corruptions.clone(),
         stop: None,
     };
     event_loop.begin(records, &hibernated, marked_shards(&store)?);
@@ -240,7 +240,7 @@ fn shared_state(
 ) -> Result<(HandleState, Receiver<Event>), DriverError> {
     let (sender, events) = unbounded();
     let (metrics, disk_space) = (Arc::<Metrics>::default(), Arc::<DiskSpaceTracker>::default());
-    let damages = Arc::new(CorruptReplicas::new(sender.clone(), metrics.clone()));
+    let corruptions = Arc::new(CorruptReplicas::new(sender.clone(), metrics.clone()));
     let cluster = parts.store.cluster()?.unwrap_or_default();
     let snapshots =
         SnapshotStore::open(parts.store.directory(), cluster, metrics.clone(), disk_space.clone())?;
@@ -252,7 +252,7 @@ fn shared_state(
         statuses: Arc::default(),
         status_changes: Arc::default(),
         metrics,
-        damages,
+        corruptions,
         snapshots,
         disk_space,
         clock: parts.clock.clone(),

@@ -35,7 +35,7 @@ impl StatusChanges {
 fn has_same_topology(one: &ReplicaStatus, other: &ReplicaStatus) -> bool {
     let leadership = |status: &ReplicaStatus| (status.role, status.term, status.leader);
     let health = |status: &ReplicaStatus| {
-        [status.is_hibernated, status.is_damaged, status.needs_snapshot, status.behind.is_some()]
+        [status.is_hibernated, status.is_corrupt, status.needs_snapshot, status.behind.is_some()]
     };
     one.replica_id == other.replica_id
         && leadership(one) == leadership(other)

@@ -89,7 +89,7 @@ impl StatusWriter {
             first_index: boot.truncated.0 + 1,
             log_bytes: boot.log_bytes,
             is_hibernated: false,
-            is_damaged: false,
+            is_corrupt: false,
             ..unreadable_status(boot.shard)
         }]);
     }

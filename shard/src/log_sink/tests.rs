@@ -77,14 +77,14 @@ fn sync_is_shared_by_all_queued_batches() {
     }));
     let mut inputs = Vec::new();
     bench.sink.persist(&mut rounds, &mut inputs);
-    let answered: Vec<(u64, u64)> = inputs
+    let replied: Vec<(u64, u64)> = inputs
         .iter()
         .map(|input| match input {
             Input::Persisted { shard, ready } => (shard.0, *ready),
             other => panic!("{other:?}"),
         })
         .collect();
-    assert_eq!(answered, [(1, 1), (2, 1), (3, 1), (4, 1), (5, 1), (1, 2)]);
+    assert_eq!(replied, [(1, 1), (2, 1), (3, 1), (4, 1), (5, 1), (1, 2)]);
     assert_eq!(called.load(Ordering::SeqCst), 1);
     let metrics = bench.metrics.snapshot();
     assert_eq!((metrics.syncs, metrics.log_batches, metrics.entries_persisted), (1, 1, 6));
@@ -218,7 +218,7 @@ fn fetch_is_bounded_and_stops_at_gaps() {
     let indexes = |low, high, max_bytes| -> Vec<u64> {
         let wanted = FetchLog { shard: ShardId(1), low, high, max_bytes };
         match bench.sink.fetch(wanted) {
-            Input::Fetched { shard: ShardId(1), low: asked, entries } if asked == low => {
+            Input::Fetched { shard: ShardId(1), low: requested, entries } if requested == low => {
                 entries.iter().map(|one| one.index).collect()
             }
             other => panic!("{other:?}"),

@@ -31,7 +31,7 @@ impl StateReader {
     pub fn log_end(&self, node: NodeId, shard: ShardId) -> Option<LogEnd> {
         let end = boot::log_end(&self.store, node, shard)?;
         let shortest = LogEnd { term: 1, index: 0, command_ns: 0 };
-        Some(if self.damages.holds(shard) { shortest } else { end })
+        Some(if self.corruptions.holds(shard) { shortest } else { end })
     }
 
     /// See [`crate::boot::is_gone`].
@@ -60,7 +60,7 @@ impl StateReader {
                     return Err(fault.into());
                 }
                 Err(QueryError::Fault(fault)) => {
-                    self.damages.unreadable(shard, &format!("vault {vault}: {fault}"));
+                    self.corruptions.unreadable(shard, &format!("vault {vault}: {fault}"));
                     None
                 }
                 // A snapshot is being installed.
@@ -93,7 +93,7 @@ impl StateReader {
 
     /// True if a command for the vault would stop this shard's state machine: the vault's state is corrupt, or belongs
     /// to a previous owner. Blocks like [`StateReader::prove`].
-    pub fn is_damaged(&self, shard: ShardId, vault: VaultRef) -> bool {
+    pub fn is_corrupt(&self, shard: ShardId, vault: VaultRef) -> bool {
         match self.prove(vault, &[StateKey::descriptor()], None) {
             Err(QueryError::Fault(fault)) => !is_transient_error(&fault.to_string()),
             _ => self.is_of_earlier_owner(shard, vault),
@@ -110,7 +110,7 @@ impl StateReader {
         let is_so = line.zip(row).is_some_and(|(line, row)| line.is_after(&row));
         if is_so {
             let detail = format!("vault {vault} has the row of an earlier owner");
-            self.damages.unreadable(shard, &detail);
+            self.corruptions.unreadable(shard, &detail);
         }
         is_so
     }

@@ -115,7 +115,7 @@ pub(crate) fn scan(
 
 /// Reads up to `bytes_max` bytes of rows to verify their checksums, bypassing the block cache. Returns the bytes read
 /// and the key to resume from, if any.
-pub(crate) fn read_piece(
+pub(crate) fn read_fragment(
     store: &Store,
     family: Family,
     range: Range<&[u8]>,

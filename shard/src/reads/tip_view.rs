@@ -62,14 +62,14 @@ impl StateReader {
         vault: VaultRef,
         query: impl Fn(&dyn StateView) -> Result<T, QueryError>,
     ) -> Result<T, QueryError> {
-        let answer = self.tip_view(vault).and_then(|view| {
-            let answer = query(&view);
+        let reply = self.tip_view(vault).and_then(|view| {
+            let reply = query(&view);
             if self.store.tips().is_current(vault, &view.tip) {
-                answer
+                reply
             } else {
                 query(&self.view())
             }
         });
-        self.seen(vault, answer)
+        self.seen(vault, reply)
     }
 }

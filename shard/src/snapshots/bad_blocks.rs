@@ -13,7 +13,7 @@ use ledger_shard_core::view::Family;
 use ledger_types::VaultRef;
 use tracing::{info, warn};
 
-use crate::reads::{first_key, last_key, read_piece};
+use crate::reads::{first_key, last_key, read_fragment};
 use crate::store::{BadBlock, Store, StoreError};
 
 /// Maximum number of corrupt blocks checked per vault and column family.
@@ -57,7 +57,7 @@ impl ReplacedRows<'_> {
         let (from, to) = vault_range(vault);
         let mut next = Some(from);
         while let Some(from) = next {
-            match read_piece(self.store, self.family, &from..&to, CHUNK_BYTES) {
+            match read_fragment(self.store, self.family, &from..&to, CHUNK_BYTES) {
                 Ok((_, rest)) => next = rest,
                 Err(error) => return BadBlock::in_text(&error.to_string()),
             }
@@ -130,7 +130,7 @@ fn is_in(block: &BadBlock, value: &Result<Option<Vec<u8>>, StoreError>) -> Optio
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::damage::damage;
+    use crate::tests::corruption::corruption;
     use crate::tests::{new_store, open_store};
 
     #[test]
@@ -147,12 +147,12 @@ mod tests {
         batch.write().unwrap();
         store.flush(&[family]).unwrap();
         drop(store);
-        damage(directory.path(), family);
+        corruption(directory.path(), family);
 
         let store = open_store(directory.path());
         let is_readable = || {
             let (from, to) = (vault_range(vaults[0]).0, vault_range(vaults[2]).1);
-            read_piece(&store, family, &from..&to, CHUNK_BYTES).is_ok()
+            read_fragment(&store, family, &from..&to, CHUNK_BYTES).is_ok()
         };
         // The owner of the second vault may have adopted the third after its rebuild; the third must still be replaced.
         for (vault, is_last) in [(vaults[1], false), (vaults[0], false), (vaults[2], true)] {

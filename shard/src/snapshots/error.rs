@@ -56,7 +56,7 @@ pub enum SnapshotError {
     Manifest { shard: ShardId, detail: String },
     /// The content is not a valid state of the shard.
     #[error(transparent)]
-    Refused(#[from] VerifyError),
+    Rejected(#[from] VerifyError),
     #[error("replica {replica} is not a member of shard {shard} at index {index}")]
     NotAMember { shard: ShardId, replica: ReplicaId, index: u64 },
     /// The replica's state was replaced by an older one, and it has not reapplied the vault's release yet.

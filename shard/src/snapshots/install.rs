@@ -74,9 +74,9 @@ pub(super) struct Marker {
 }
 
 impl Marker {
-    /// The marker of an installation; `is_damaged` is true if the replica has corrupt rows.
-    pub(super) fn of(wanted: &InstallSnapshot, is_damaged: bool) -> Marker {
-        let kind = match (wanted.keeps_log, is_damaged) {
+    /// The marker of an installation; `is_corrupt` is true if the replica has corrupt rows.
+    pub(super) fn of(wanted: &InstallSnapshot, is_corrupt: bool) -> Marker {
+        let kind = match (wanted.keeps_log, is_corrupt) {
             (true, _) => Kind::State,
             (false, true) => Kind::Everything,
             (false, false) => Kind::Newer,
@@ -201,7 +201,7 @@ impl<'a> Install<'a> {
         self.records(Family::Vaults, &mut |key, value| {
             let Some(vault) = split_vault_row_key(key) else { return Ok(()) };
             present.insert(vault);
-            let row = VaultRow::decode(value).map_err(|source| self.damaged(&source))?;
+            let row = VaultRow::decode(value).map_err(|source| self.corrupt(&source))?;
             let stored = self.stored(&view, vault)?;
             if is_kept(stored.as_ref(), &row, self.marker.kind) {
                 return Ok(());
@@ -246,12 +246,12 @@ impl<'a> Install<'a> {
         vault: VaultRef,
         epoch: OwnerEpoch,
     ) -> Option<ShardId> {
-        let is_damaged = match view.get(Family::Vaults, &vault_row_key(vault)) {
+        let is_corrupt = match view.get(Family::Vaults, &vault_row_key(vault)) {
             Ok(value) => value.is_some_and(|value| VaultRow::decode(&value).is_err()),
             Err(_) => true,
         };
         let other =
-            if is_damaged { owner_besides(self.store, self.manifest.shard, vault) } else { None };
+            if is_corrupt { owner_besides(self.store, self.manifest.shard, vault) } else { None };
         other.filter(|&(_, since)| since > epoch).map(|(other, _)| other)
     }
 
@@ -285,7 +285,7 @@ impl<'a> Install<'a> {
             if let Some(vault) =
                 split_vault_row_key(key).filter(|one| self.plan.taken.contains(one))
             {
-                let row = VaultRow::decode(value).map_err(|source| self.damaged(&source))?;
+                let row = VaultRow::decode(value).map_err(|source| self.corrupt(&source))?;
                 let line = OwnedRow { owner_epoch: row.owner_epoch, state: OwnedState::Active };
                 let key = owned_row_key(self.manifest.shard, vault);
                 batch.put(Family::Vaults, &key, &line.encode());
@@ -385,7 +385,7 @@ impl<'a> Install<'a> {
                 Some(_) => {}
                 None if key == shard_row_key(shard) => {}
                 None => {
-                    split_owned_row(key, value).map_err(|source| self.damaged(&source))?;
+                    split_owned_row(key, value).map_err(|source| self.corrupt(&source))?;
                 }
             }
             batch.put(Family::Vaults, key, value);
@@ -455,7 +455,7 @@ impl<'a> Install<'a> {
         row.map(Some).map_err(|detail| SnapshotError::Corrupt { shard, detail })
     }
 
-    fn damaged(&self, error: &DecodeError) -> SnapshotError {
+    fn corrupt(&self, error: &DecodeError) -> SnapshotError {
         SnapshotError::Manifest { shard: self.manifest.shard, detail: error.to_string() }
     }
 }
@@ -509,9 +509,9 @@ pub(crate) fn finish_marked(store: &Store) -> Result<Vec<ShardId>, StoreError> {
     let mut shards = Vec::new();
     for (shard, marker) in markers(store)? {
         let begin = Instant::now();
-        let damaged =
+        let corrupt =
             |error: DecodeError| SnapshotError::Manifest { shard, detail: error.to_string() };
-        match marker.map_err(damaged).and_then(|marker| finish_one(store, shard, marker)) {
+        match marker.map_err(corrupt).and_then(|marker| finish_one(store, shard, marker)) {
             Ok(index) => {
                 let ms = begin.elapsed().as_millis();
                 info!(shard = shard.0, index, ms, "installed snapshot after a restart");
@@ -550,16 +550,16 @@ pub(super) fn finish_one(
     shard: ShardId,
     marker: Marker,
 ) -> Result<u64, SnapshotError> {
-    let damaged = |detail: String| SnapshotError::Manifest { shard, detail };
+    let corrupt = |detail: String| SnapshotError::Manifest { shard, detail };
     let directory = incoming_directory(store.directory(), marker.id);
     let bytes =
-        read_manifest(&directory)?.ok_or_else(|| damaged("the file is missing".to_owned()))?;
+        read_manifest(&directory)?.ok_or_else(|| corrupt("the file is missing".to_owned()))?;
     if hash::plain(&bytes) != marker.manifest {
-        return Err(damaged("its digest does not match the install marker".to_owned()));
+        return Err(corrupt("its digest does not match the install marker".to_owned()));
     }
-    let manifest = SnapshotManifest::decode(&bytes).map_err(|error| damaged(error.to_string()))?;
+    let manifest = SnapshotManifest::decode(&bytes).map_err(|error| corrupt(error.to_string()))?;
     if manifest.shard != shard {
-        return Err(damaged(format!("it belongs to shard {}", manifest.shard)));
+        return Err(corrupt(format!("it belongs to shard {}", manifest.shard)));
     }
     run(Install::new(store, &manifest, marker, None)?, &AtomicBool::new(false))?;
     // Remaining files are removed when the shard receives its next snapshot.

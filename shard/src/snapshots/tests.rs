@@ -1,7 +1,7 @@
 //! Snapshot tests between real databases: a source shard with several vaults, and an empty replica.
 
 mod crash;
-mod damage;
+mod corruption;
 mod destruction;
 mod large;
 mod receiving;
@@ -96,7 +96,7 @@ impl Node {
     }
 
     /// A node that is an initial member of its shards.
-    fn founder(here: Replica) -> Node {
+    fn initial_member(here: Replica) -> Node {
         Node::with([SHARD, OTHER].map(|shard| new_shard(shard, here)))
     }
 
@@ -108,7 +108,7 @@ impl Node {
 
     /// A replica that has these entries of the shard and no later ones.
     fn behind(entries: &[LogEntry]) -> Node {
-        let node = Node::founder(RECEIVER);
+        let node = Node::initial_member(RECEIVER);
         entries.iter().for_each(|one| node.log_and_apply(SHARD, one));
         node.prove_all(&VAULTS);
         node
@@ -200,7 +200,7 @@ fn entries() -> Vec<LogEntry> {
 
 /// An initial member that has applied all of [`entries`].
 fn source() -> Node {
-    let node = Node::founder(SENDER);
+    let node = Node::initial_member(SENDER);
     for one in entries() {
         node.apply(SHARD, &[one]);
     }

@@ -45,7 +45,7 @@ pub(crate) struct WorkerParts {
     pub(crate) applier: Arc<Mutex<Applier>>,
     pub(crate) events: Sender<Event>,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) damages: Arc<CorruptReplicas>,
+    pub(crate) corruptions: Arc<CorruptReplicas>,
     pub(crate) scrub_bytes_per_second: u64,
     pub(crate) fatal: Fatal,
 }
@@ -177,7 +177,7 @@ impl Workers {
             lower_thread_priority();
             let scrub = Scrub {
                 store: &reading.store,
-                damages: &reading.damages,
+                corruptions: &reading.corruptions,
                 metrics: &reading.metrics,
                 fatal: &reading.fatal,
                 bytes_per_second: reading.scrub_bytes_per_second,
@@ -278,7 +278,7 @@ fn create(parts: &WorkerParts, wanted: &CreateSnapshot, stop: &AtomicBool) {
             warn!(shard = shard.0, to = to.0, %error, "could not cut snapshot");
             if error.is_corruption() && !is_transient_error(&error.to_string()) {
                 // Another replica can create it, and repair this one.
-                parts.damages.unreadable(shard, &error.to_string());
+                parts.corruptions.unreadable(shard, &error.to_string());
             }
             None
         }
@@ -300,7 +300,7 @@ fn install(parts: &WorkerParts, wanted: &InstallSnapshot, stop: &AtomicBool) {
         Err(error) => return not_installed(parts, wanted, &error),
     }
     // Must happen before the core is notified and passes entries to the state machine.
-    parts.damages.rebuilt(shard);
+    parts.corruptions.rebuilt(shard);
     let elapsed = begin.elapsed();
     parts.metrics.snapshots_installed.fetch_add(1, Ordering::Relaxed);
     let ns = u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX);
@@ -331,19 +331,19 @@ fn try_install(
     stop: &AtomicBool,
 ) -> Result<(), SnapshotError> {
     let (shard, applier) = (wanted.manifest.shard, Some(&*parts.applier));
-    let install = |is_damaged| {
-        let marker = Marker::of(wanted, is_damaged);
+    let install = |is_corrupt| {
+        let marker = Marker::of(wanted, is_corrupt);
         let install = Install::new(&parts.store, &wanted.manifest, marker, applier)?;
         for &(vault, owner) in install.left_corrupt() {
-            if !parts.damages.holds(owner) {
-                parts.damages.replace(owner, &format!("vault {vault}: corrupt vault row"));
+            if !parts.corruptions.holds(owner) {
+                parts.corruptions.replace(owner, &format!("vault {vault}: corrupt vault row"));
             }
         }
         run(install, stop)
     };
-    let is_damaged = parts.damages.holds(shard);
-    match install(is_damaged) {
-        Err(error) if !is_damaged && !matches!(error, SnapshotError::Stopped) => {
+    let is_corrupt = parts.corruptions.holds(shard);
+    match install(is_corrupt) {
+        Err(error) if !is_corrupt && !matches!(error, SnapshotError::Stopped) => {
             warn!(shard = shard.0, %error, "failed to install snapshot; retrying with a full replacement");
             install(true)
         }
@@ -355,7 +355,7 @@ fn try_install(
 /// requests another snapshot from its leader. Other shards are unaffected.
 fn not_installed(parts: &WorkerParts, wanted: &InstallSnapshot, error: &SnapshotError) {
     let (shard, id) = (wanted.manifest.shard, wanted.manifest.id);
-    parts.damages.stopped(shard, &format!("failed to install snapshot {id}: {error}"));
+    parts.corruptions.stopped(shard, &format!("failed to install snapshot {id}: {error}"));
     // Must come first, because the same snapshot may be offered again.
     remove(&parts.snapshots.end_install(shard, id));
     let failed = match wanted.keeps_log {
@@ -373,7 +373,7 @@ fn destroy(parts: &WorkerParts, ended: StoppedReplica, stop: &AtomicBool) {
         return;
     }
     parts.snapshots.forget(ended.shard).iter().for_each(|path| remove(path));
-    parts.damages.forget(ended.shard);
+    parts.corruptions.forget(ended.shard);
     let (shard, replica_id) = (ended.shard.0, ended.replica_id.0);
     match destruction.run(stop) {
         Ok(Some(vaults)) => {
@@ -395,7 +395,7 @@ fn recover(parts: &WorkerParts, recovery: QuorumRecovery) {
         Ok(true) => {
             parts.snapshots.forget(shard).iter().for_each(|path| remove(path));
             // No peer is left to repair it. It continues without the corrupt data, which the next read detects again.
-            parts.damages.forget(shard);
+            parts.corruptions.forget(shard);
             warn!(
                 shard = shard.0,
                 "shard lost a majority of voters; local replica is now the sole voter"

@@ -25,7 +25,7 @@ pub enum OpenError {
     #[error("the node key is missing from {}", directory.display())]
     KeyMissing { directory: PathBuf },
     #[error("the {what} is corrupt: {}", path.display())]
-    Damaged { what: &'static str, path: PathBuf },
+    Corrupt { what: &'static str, path: PathBuf },
     /// Without these rows the node cannot keep its identity.
     #[error(
         "node-local rows are corrupt in {}: if other nodes have its replicas, restart with an empty data directory",

@@ -53,17 +53,17 @@ pub(super) fn lock(directory: &Path) -> Result<File, OpenError> {
 pub(super) fn read(directory: &Path) -> Result<Option<StoreId>, OpenError> {
     let path = directory.join(IDENTITY_FILE);
     let Some(bytes) = read_bounded(&path, IDENTITY_BYTES_MAX)? else { return Ok(None) };
-    let damaged = || OpenError::Damaged { what: "identity file", path: path.clone() };
-    let text = std::str::from_utf8(&bytes).map_err(|_| damaged())?;
-    let mut words = text.strip_suffix('\n').ok_or_else(damaged)?.split(' ');
+    let corrupt = || OpenError::Corrupt { what: "identity file", path: path.clone() };
+    let text = std::str::from_utf8(&bytes).map_err(|_| corrupt())?;
+    let mut words = text.strip_suffix('\n').ok_or_else(corrupt)?.split(' ');
     if words.next() != Some(IDENTITY_MAGIC) {
-        return Err(damaged());
+        return Err(corrupt());
     }
-    let version = words.next().and_then(|word| word.parse().ok()).ok_or_else(damaged)?;
+    let version = words.next().and_then(|word| word.parse().ok()).ok_or_else(corrupt)?;
     check_format(version)?;
     match (words.next().and_then(StoreId::from_hex), words.next()) {
         (Some(store), None) => Ok(Some(store)),
-        _ => Err(damaged()),
+        _ => Err(corrupt()),
     }
 }
 
@@ -87,7 +87,7 @@ pub(super) fn read_key(directory: &Path) -> Result<Option<NodeKeySeed>, OpenErro
     let Some(bytes) = read_bounded(&path, 64)? else { return Ok(None) };
     match <[u8; 32]>::try_from(bytes.as_slice()) {
         Ok(seed) => Ok(Some(NodeKeySeed(seed))),
-        Err(_) => Err(OpenError::Damaged { what: "node key", path }),
+        Err(_) => Err(OpenError::Corrupt { what: "node key", path }),
     }
 }
 

@@ -106,14 +106,14 @@ pub(super) fn open_database(
     memory: &SharedMemory,
     is_there: bool,
 ) -> Result<DB, OpenError> {
-    let open = |damage| {
-        let options = database(config, memory, damage, !is_there);
-        DB::open_cf_descriptors(&options, path, families(config, memory, damage))
+    let open = |corruption| {
+        let options = database(config, memory, corruption, !is_there);
+        DB::open_cf_descriptors(&options, path, families(config, memory, corruption))
     };
     if is_there {
-        let options = database(config, memory, CorruptionPolicy::Refused, false);
+        let options = database(config, memory, CorruptionPolicy::Rejected, false);
         reject_unknown_families(&options, path)?;
-        match open(CorruptionPolicy::Refused) {
+        match open(CorruptionPolicy::Rejected) {
             Ok(recovered) => drop(recovered),
             // The tolerant mode then recovers the log, which has gaps only if it is corrupt as well.
             Err(error) if is_corrupt_file(&error) => {
@@ -149,7 +149,7 @@ fn reject_unknown_families(options: &Options, path: &Path) -> Result<(), OpenErr
 enum CorruptionPolicy {
     /// None: log recovery stops at the first corruption instead of skipping rows. The database stops accepting writes
     /// once a compaction reads a corrupt file, so this mode is not used for serving.
-    Refused,
+    Rejected,
     /// Corrupt files: reads of their rows fail, and everything else continues. RocksDB would also continue after a
     /// failed write-ahead log write, which [`super::rows::LogGate`] prevents.
     Tolerated,
@@ -163,7 +163,7 @@ enum CorruptionPolicy {
 fn database(
     config: &StoreConfig,
     memory: &SharedMemory,
-    damage: CorruptionPolicy,
+    corruption: CorruptionPolicy,
     is_new: bool,
 ) -> Options {
     // Rows written without the log are flushed explicitly, and a failing flush would keep a store from closing.
@@ -176,7 +176,7 @@ fn database(
     options.create_if_missing(is_new);
     options.create_missing_column_families(true);
     options.set_error_if_exists(false);
-    options.set_paranoid_checks(damage == CorruptionPolicy::Refused);
+    options.set_paranoid_checks(corruption == CorruptionPolicy::Rejected);
     options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
     options.set_track_and_verify_wals_in_manifest(true);
     options.set_recycle_log_file_num(0);
@@ -204,12 +204,12 @@ fn database(
 fn families(
     config: &StoreConfig,
     memory: &SharedMemory,
-    damage: CorruptionPolicy,
+    corruption: CorruptionPolicy,
 ) -> Vec<ColumnFamilyDescriptor> {
     let descriptor = |family: Family| {
         let mut options = family_options(family, config, memory);
         // Compactions could hit a corrupt file, which this mode does not tolerate.
-        options.set_disable_auto_compactions(damage == CorruptionPolicy::Refused);
+        options.set_disable_auto_compactions(corruption == CorruptionPolicy::Rejected);
         ColumnFamilyDescriptor::new(family.name(), options)
     };
     Family::ALL.into_iter().map(descriptor).collect()

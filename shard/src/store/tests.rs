@@ -8,7 +8,7 @@ use rocksdb::Options;
 use tempfile::TempDir;
 
 use super::*;
-use crate::tests::damage::damage;
+use crate::tests::corruption::corruption;
 
 const HERE: ClusterId = ClusterId([7; 16]);
 const ELSEWHERE: ClusterId = ClusterId([8; 16]);
@@ -57,10 +57,10 @@ fn sst_indexes_are_partitioned() {
         store.flush(&[family]).unwrap();
         let reported = store.db.property_value_cf(handle, "rocksdb.aggregated-table-properties");
         let reported = reported.unwrap().expect("the engine has this property");
-        let pieces =
+        let fragments =
             reported.split(';').find_map(|part| part.trim().strip_prefix("# index partitions="));
         // An index that is never partitioned does not have this property.
-        assert_eq!(pieces, Some("1"), "{}: {reported}", family.name());
+        assert_eq!(fragments, Some("1"), "{}: {reported}", family.name());
     }
 }
 
@@ -84,8 +84,8 @@ fn store_joins_one_cluster_permanently() {
     store.join_cluster(HERE).unwrap();
     assert_eq!(store.join_cluster(ELSEWHERE), Err(JoinError::OtherCluster { found: HERE }));
     drop(store);
-    let refused = Store::open(directory.path(), Some(ELSEWHERE), &StoreConfig::default());
-    match refused.unwrap_err() {
+    let rejected = Store::open(directory.path(), Some(ELSEWHERE), &StoreConfig::default());
+    match rejected.unwrap_err() {
         OpenError::OtherCluster { found, expected } => {
             assert_eq!((found, expected), (HERE, ELSEWHERE));
         }
@@ -142,15 +142,15 @@ fn open_rejects_mismatched_or_corrupt_files() {
     fs::copy(other.path().join("ledger.identity"), path("ledger.identity")).unwrap();
     let error = open(&directory).unwrap_err();
     assert!(matches!(error, OpenError::Mismatch { .. }), "{error}");
-    for damaged in [&identity[..identity.len() - 1], b"", b"ledger-store 1 xyz\n", b"\xff\n"] {
-        fs::write(path("ledger.identity"), damaged).unwrap();
+    for corrupt in [&identity[..identity.len() - 1], b"", b"ledger-store 1 xyz\n", b"\xff\n"] {
+        fs::write(path("ledger.identity"), corrupt).unwrap();
         let error = open(&directory).unwrap_err();
-        assert!(matches!(error, OpenError::Damaged { .. }), "{error}");
+        assert!(matches!(error, OpenError::Corrupt { .. }), "{error}");
     }
     fs::write(path("ledger.identity"), &identity).unwrap();
     let key = fs::read(path("node.key")).unwrap();
     fs::write(path("node.key"), &key[1..]).unwrap();
-    assert!(matches!(open(&directory).unwrap_err(), OpenError::Damaged { .. }));
+    assert!(matches!(open(&directory).unwrap_err(), OpenError::Corrupt { .. }));
     fs::remove_file(path("node.key")).unwrap();
     assert!(matches!(open(&directory).unwrap_err(), OpenError::KeyMissing { .. }));
     fs::write(path("node.key"), &key).unwrap();
@@ -168,7 +168,7 @@ fn open_reports_corrupt_node_local_rows_with_advice() {
     store.put_meta(b"node/test", &value).unwrap();
     store.flush(&[Family::Meta]).unwrap();
     drop(store);
-    damage(directory.path(), Family::Meta);
+    corruption(directory.path(), Family::Meta);
     let error = open(&directory).unwrap_err();
     assert!(matches!(error, OpenError::OwnRows { .. }), "{error}");
     assert!(error.to_string().contains("restart with an empty data directory"), "{error}");

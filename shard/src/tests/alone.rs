@@ -87,11 +87,11 @@ fn check_lost_adoption(all: &RunningCluster) {
     let (store, reader) = (all.store(SURVIVOR), all.reader(SURVIVOR));
     let (shard, vault) = (ShardId(SHARD), vault_of(SHARD));
     let OwnerEpoch(epoch) = row(store).owner_epoch;
-    for (epoch, is_damaged) in [(epoch, false), (epoch + 1, true), (epoch, false)] {
+    for (epoch, is_corrupt) in [(epoch, false), (epoch + 1, true), (epoch, false)] {
         let line = OwnedRow { owner_epoch: OwnerEpoch(epoch), state: OwnedState::Active };
         let (family, key) = (Family::Vaults, owned_row_key(shard, vault));
         store.write(&[RowWrite { family, key, value: Some(line.encode()) }]).unwrap();
-        assert_eq!(reader.is_damaged(shard, vault), is_damaged);
+        assert_eq!(reader.is_corrupt(shard, vault), is_corrupt);
     }
 }
 
@@ -131,7 +131,7 @@ fn check_quorum_recovery(mode: DriverMode) {
         rows,
         [(vault_of(SHARD), Some(closed.clone())), (worn(), Some(worn_row)), (spoilt(), None)]
     );
-    assert!(reader.is_damaged(ShardId(SHARD), spoilt()));
+    assert!(reader.is_corrupt(ShardId(SHARD), spoilt()));
     check_lost_adoption(&all);
     assert_eq!(reader.released_rows().unwrap(), [(spoilt(), None)], "it may be one of them");
     drop(reader);

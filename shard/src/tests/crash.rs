@@ -68,12 +68,12 @@ fn create_vault_or_write(all: &ScriptedCluster, shard: u64, step: usize) -> Vec<
 fn acknowledged_writes_survive_every_crash_point() {
     let mut all = ScriptedCluster::start(TempDir::new().unwrap());
     let mut acknowledged: Vec<(u64, String)> = Vec::new();
-    let mut open: Vec<(u64, String, Answer)> = Vec::new();
+    let mut open: Vec<(u64, String, Reply)> = Vec::new();
     let (mut step, mut crashes) = (0, 0);
     for shard in SHARDS {
         all.step_until("a leader", |all| all.leader(shard).is_some());
     }
-    let creations: Vec<Answer> =
+    let creations: Vec<Reply> =
         SHARDS.map(|shard| all.propose(shard, create_vault(shard)).unwrap()).into();
     while acknowledged.len() < 60 {
         if creations.iter().all(|one| one.lock().unwrap().is_some()) && open.len() < 9 {
@@ -81,14 +81,14 @@ fn acknowledged_writes_survive_every_crash_point() {
             let shard = SHARDS[number as usize % SHARDS.len()];
             // Some keys are written repeatedly, so that history has rows too.
             let key = format!("key{}", number % 40);
-            if let Some(answer) = all.propose(shard, write(shard, number, &key)) {
-                open.push((shard, key, answer));
+            if let Some(reply) = all.propose(shard, write(shard, number, &key)) {
+                open.push((shard, key, reply));
             }
         }
         all.step();
         step += 1;
         assert!(step < 2000, "the cluster makes no progress");
-        open.retain(|(shard, key, answer)| match &*answer.lock().unwrap() {
+        open.retain(|(shard, key, reply)| match &*reply.lock().unwrap() {
             None => true,
             Some(outcome) => {
                 if is_done(outcome) {

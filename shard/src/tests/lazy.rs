@@ -40,11 +40,11 @@ fn hibernated_shard_is_visible_and_opened_by_proposal() {
         assert_eq!(entity(&all.nodes[node].store, 2, "before"), Some(value_of("before")));
     }
     // There is no leader, so the request is rejected, but the next one finds one.
-    let (answer, completion) = answer_slot();
+    let (reply, completion) = reply_slot();
     let handle = all.nodes[0].handle.clone();
     let deadline_ms = handle.now().monotonic_ms + 10_000;
     handle.propose(ShardId(2), write(2, 900, "refused or not"), deadline_ms, completion);
-    all.step_until("an answer", |_| answer.lock().unwrap().is_some());
+    all.step_until("an answer", |_| reply.lock().unwrap().is_some());
     all.step_until("a leader", |all| all.leader(2).is_some());
     all.commit(2, &write(2, 901, "after"));
     all.step_until("everywhere", |all| {

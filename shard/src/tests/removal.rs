@@ -68,10 +68,10 @@ fn check_shard_leaves_and_returns(mode: DriverMode) {
     wait_until("it is destroyed", || all.metrics(node).replicas_destroyed == 1);
     assert_eq!(rows_left(all.store(node)), 0);
     assert!(handle.status(shard).is_none() && !handle.is_readable(shard));
-    let (answer, completion) = answer_slot();
+    let (reply, completion) = reply_slot();
     handle.propose(shard, write(MOVED, 1, "late"), u64::MAX, completion);
-    wait_until("an answer", || answer.lock().unwrap().is_some());
-    assert_eq!(*answer.lock().unwrap(), Some(Err(Refusal::NoReplica)));
+    wait_until("an answer", || reply.lock().unwrap().is_some());
+    assert_eq!(*reply.lock().unwrap(), Some(Err(Rejection::NoReplica)));
     all.commit(&writes(40, 10));
 
     let new = Replica { replica_id: ReplicaId(100 + node), node: NodeId(node) };

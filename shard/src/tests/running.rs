@@ -10,7 +10,7 @@ use super::*;
 use crate::{Driver, SystemClock};
 
 /// Timeout for any wait; generous enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) struct RunningCluster {
     root: TempDir,
@@ -82,27 +82,27 @@ impl RunningCluster {
         self.nodes.keys().copied().find(leads)
     }
 
-    fn propose(&self, shard: u64, command: &[u8]) -> Option<Answer> {
+    fn propose(&self, shard: u64, command: &[u8]) -> Option<Reply> {
         let (driver, _) = &self.nodes[&self.leader(shard)?];
-        let (answer, completion) = answer_slot();
+        let (reply, completion) = reply_slot();
         let handle = driver.handle();
         let deadline_ms = handle.now().monotonic_ms + 60_000;
         handle.propose(ShardId(shard), command.to_vec(), deadline_ms, completion);
-        Some(answer)
+        Some(reply)
     }
 
     /// Commits every command concurrently, with as many retries as needed.
     pub(super) fn commit(&self, commands: &[(u64, Vec<u8>)]) {
-        let mut open: Vec<(usize, Option<Answer>)> =
+        let mut open: Vec<(usize, Option<Reply>)> =
             (0..commands.len()).map(|n| (n, None)).collect();
         wait_until("every command is committed", || {
-            open.retain_mut(|(number, answer)| {
+            open.retain_mut(|(number, reply)| {
                 let (shard, command) = &commands[*number];
-                let outcome = answer.as_ref().and_then(|one| one.lock().unwrap().take());
-                match (&answer, outcome) {
+                let outcome = reply.as_ref().and_then(|one| one.lock().unwrap().take());
+                match (&reply, outcome) {
                     (Some(_), Some(outcome)) if is_done(&outcome) => return false,
                     (Some(_), None) => {}
-                    _ => *answer = self.propose(*shard, command),
+                    _ => *reply = self.propose(*shard, command),
                 }
                 true
             });
@@ -129,7 +129,7 @@ impl RunningCluster {
         };
         let begin = Instant::now();
         while !is_quiescent() {
-            if begin.elapsed() > PATIENCE {
+            if begin.elapsed() > WAIT_TIMEOUT {
                 let statuses =
                     self.nodes.values().flat_map(|node| SHARDS.map(|one| status(node, one)));
                 panic!("not everything is applied: {:#?}", statuses.collect::<Vec<_>>());
@@ -148,7 +148,7 @@ impl RunningCluster {
 pub(super) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let begin = Instant::now();
     while !condition() {
-        assert!(begin.elapsed() < PATIENCE, "timed out after {PATIENCE:?}: {what}");
+        assert!(begin.elapsed() < WAIT_TIMEOUT, "timed out after {WAIT_TIMEOUT:?}: {what}");
         thread::sleep(Duration::from_millis(1));
     }
 }
@@ -201,9 +201,9 @@ fn check_writes_survive_restarts(mode: DriverMode) {
         let handle = driver.handle();
         driver.shutdown().unwrap();
         assert!(handle.is_closed());
-        let (answer, completion) = answer_slot();
+        let (reply, completion) = reply_slot();
         handle.propose(ShardId(1), write(1, 1, "late"), u64::MAX, completion);
-        assert_eq!(*answer.lock().unwrap(), Some(Err(Refusal::NotLeader(None))));
+        assert_eq!(*reply.lock().unwrap(), Some(Err(Rejection::NotLeader(None))));
         assert_eq!(handle.bytes_in_flight(), (0, 0));
         drop(store);
     }
@@ -289,17 +289,17 @@ fn shutdown_rejects_waiting_callers() {
             all.kill(node);
         }
         let (driver, _store) = all.nodes.remove(&leader).unwrap();
-        let answers: Vec<Answer> = (0..100)
+        let replies: Vec<Reply> = (0..100)
             .map(|number| {
-                let (answer, completion) = answer_slot();
+                let (reply, completion) = reply_slot();
                 let command = write(1, number, "never");
                 driver.handle().propose(ShardId(1), command, u64::MAX, completion);
-                answer
+                reply
             })
             .collect();
         driver.shutdown().unwrap();
-        for answer in answers {
-            let outcome = answer.lock().unwrap().take().expect("answered when the node stopped");
+        for reply in replies {
+            let outcome = reply.lock().unwrap().take().expect("answered when the node stopped");
             assert!(outcome.is_err(), "{outcome:?}");
         }
     }

@@ -128,21 +128,21 @@ impl ScriptedCluster {
     }
 
     /// Proposes to the shard's leader, if there is one.
-    pub(super) fn propose(&self, shard: u64, command: Vec<u8>) -> Option<Answer> {
+    pub(super) fn propose(&self, shard: u64, command: Vec<u8>) -> Option<Reply> {
         let leader = self.leader(shard)?;
-        let (answer, completion) = answer_slot();
+        let (reply, completion) = reply_slot();
         let deadline_ms = leader.handle.now().monotonic_ms + 10_000;
         leader.handle.propose(ShardId(shard), command, deadline_ms, completion);
-        Some(answer)
+        Some(reply)
     }
 
     /// Proposes until it is committed.
     pub(super) fn commit(&mut self, shard: u64, command: &[u8]) {
         loop {
             self.step_until("a leader", |all| all.leader(shard).is_some());
-            let Some(answer) = self.propose(shard, command.to_vec()) else { continue };
-            self.step_until("an answer", |_| answer.lock().unwrap().is_some());
-            if is_done(answer.lock().unwrap().as_ref().unwrap()) {
+            let Some(reply) = self.propose(shard, command.to_vec()) else { continue };
+            self.step_until("an answer", |_| reply.lock().unwrap().is_some());
+            if is_done(reply.lock().unwrap().as_ref().unwrap()) {
                 return;
             }
         }
@@ -190,16 +190,16 @@ fn one_sync_covers_the_shards_of_a_step() {
         all.nodes.iter().map(|node| node.handle.metrics().syncs).collect()
     };
     let (syncs_before, metrics_before) = (syncs(&all), all.nodes[0].handle.metrics());
-    let mut answers = Vec::new();
+    let mut replies = Vec::new();
     for round in 0..5 {
         for shard in SHARDS {
             let number = all.number();
-            answers.push(all.propose(shard, write(shard, number, &format!("k{round}"))).unwrap());
+            replies.push(all.propose(shard, write(shard, number, &format!("k{round}"))).unwrap());
         }
     }
-    all.step_until("answers", |_| answers.iter().all(|one| one.lock().unwrap().is_some()));
+    all.step_until("answers", |_| replies.iter().all(|one| one.lock().unwrap().is_some()));
     all.step_until("rest", ScriptedCluster::is_quiescent);
-    assert!(answers.iter().all(|one| is_done(one.lock().unwrap().as_ref().unwrap())));
+    assert!(replies.iter().all(|one| is_done(one.lock().unwrap().as_ref().unwrap())));
     for (before, after) in syncs_before.iter().zip(syncs(&all)) {
         let spent = after - before;
         assert!(spent <= 4, "15 writes in 3 shards took {spent} syncs");
@@ -230,20 +230,20 @@ fn read_waits_for_earlier_commits() {
     let mut all = ScriptedCluster::start(new_root());
     all.commit(1, &create_vault(1));
     let number = all.number();
-    let answer = all.propose(1, write(1, number, "a")).unwrap();
-    all.step_until("an answer", |_| answer.lock().unwrap().is_some());
-    let index = answer.lock().unwrap().as_ref().unwrap().as_ref().unwrap().index;
+    let reply = all.propose(1, write(1, number, "a")).unwrap();
+    all.step_until("an answer", |_| reply.lock().unwrap().is_some());
+    let index = reply.lock().unwrap().as_ref().unwrap().as_ref().unwrap().index;
     let leader = all.leader(1).unwrap();
     let deadline_ms = leader.handle.now().monotonic_ms + 10_000;
-    let (read, completion) = answer_slot();
+    let (read, completion) = reply_slot();
     leader.handle.read(ShardId(1), deadline_ms, completion);
     assert!(read.lock().unwrap().is_none(), "a ReadIndex read never completes synchronously");
     all.step_until("the read", |_| read.lock().unwrap().is_some());
     assert!(read.lock().unwrap().unwrap().unwrap() >= index);
-    let (nowhere, completion) = answer_slot();
+    let (nowhere, completion) = reply_slot();
     all.nodes[0].handle.read(ShardId(77), deadline_ms, completion);
     all.step_until("the refusal", |_| nowhere.lock().unwrap().is_some());
-    assert_eq!(nowhere.lock().unwrap().unwrap(), Err(Refusal::NoReplica));
+    assert_eq!(nowhere.lock().unwrap().unwrap(), Err(Rejection::NoReplica));
 }
 
 #[test]
@@ -372,30 +372,30 @@ fn admission_rejects_requests_over_the_byte_limit() {
     all.commit(1, &create_vault(1));
     let leader = all.leader(1).unwrap();
     let (limit, deadline_ms) = (DriverConfig::default().request_bytes_max, u64::MAX);
-    let mut answers = Vec::new();
+    let mut replies = Vec::new();
     let large = large_write(1);
     for _ in 0..=limit / large.len() {
-        let (answer, completion) = answer_slot();
+        let (reply, completion) = reply_slot();
         // Never in the log: the deadline has passed when the step runs.
         leader.handle.propose(ShardId(1), large.clone(), 0, completion);
-        answers.push(answer);
+        replies.push(reply);
     }
-    let (answer, completion) = answer_slot();
+    let (reply, completion) = reply_slot();
     leader.handle.propose(ShardId(1), b"no command".to_vec(), deadline_ms, completion);
-    assert_eq!(*answer.lock().unwrap(), Some(Err(Refusal::Malformed)));
-    let busy = |answer: &Answer| *answer.lock().unwrap() == Some(Err(Refusal::Busy));
-    assert!(busy(answers.last().unwrap()));
-    assert!(!busy(&answers[0]));
+    assert_eq!(*reply.lock().unwrap(), Some(Err(Rejection::Malformed)));
+    let busy = |reply: &Reply| *reply.lock().unwrap() == Some(Err(Rejection::Busy));
+    assert!(busy(replies.last().unwrap()));
+    assert!(!busy(&replies[0]));
     let metrics = leader.handle.metrics();
     assert!(metrics.rejected_busy > 0);
     all.step();
-    assert_eq!(*answers[0].lock().unwrap(), Some(Err(Refusal::Expired)));
+    assert_eq!(*replies[0].lock().unwrap(), Some(Err(Rejection::Expired)));
     all.step_until("the rest is shed", |all| {
         all.leader(1).unwrap().handle.bytes_in_flight().0 == 0
     });
     let leader = all.leader(1).unwrap();
-    let (answer, completion) = answer_slot();
+    let (reply, completion) = reply_slot();
     leader.handle.propose(ShardId(1), write(1, 99, "after"), deadline_ms, completion);
-    all.step_until("an answer", |_| answer.lock().unwrap().is_some());
-    assert!(is_done(answer.lock().unwrap().as_ref().unwrap()));
+    all.step_until("an answer", |_| reply.lock().unwrap().is_some());
+    assert!(is_done(reply.lock().unwrap().as_ref().unwrap()));
 }

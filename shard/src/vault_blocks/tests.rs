@@ -87,7 +87,7 @@ fn scanned(store: &Store) -> Rows {
 
 /// A store with the given shards, a deleted vault, and a vault that waits for its next owner. The corrupt block has
 /// rows of all of them.
-fn damaged(
+fn corrupt(
     directory: &Path,
     shards: &[(ShardId, Rows)],
     gone: &[u8],
@@ -130,7 +130,7 @@ fn corrupt_and_repair(vaults: u64) {
     let directory = directory.path();
     let (gone, waiting) = (vault_row_key(VaultRef::new(1, 1)), VaultRef::new(1, 2));
     let mut shards = SHARDS.map(|shard| (shard, shard_of(shard, vaults)));
-    let store = damaged(directory, &shards, &gone, waiting);
+    let store = corrupt(directory, &shards, &gone, waiting);
     for (rebuilt, (shard, rows)) in shards.iter().enumerate() {
         let Err(NotRepaired::Shards(lost)) = repair(&store, &|_| false) else {
             panic!("rows of shards are missing");

@@ -18,7 +18,7 @@ use ledger_types::{Condition, Digest, Operation, Outcome, VaultRef};
 use super::{CheckResult, Checker};
 use crate::actions::RequestKind;
 use crate::clock::Micros;
-use crate::workload::{DeletionStep, State, TrackedRequest, asks_beyond};
+use crate::workload::{DeletionStep, State, TrackedRequest, requests_beyond};
 
 /// A key's values, each with its first height; `None` for absent.
 type Values = Vec<(u64, Option<Vec<u8>>)>;
@@ -181,22 +181,22 @@ impl Checker {
     /// Checks a response about a vault's deletion: each step was requested, and none is ever undone.
     fn note_deletion(
         &mut self,
-        asked: &TrackedRequest,
+        requested: &TrackedRequest,
         result: &CommandResult,
     ) -> Result<(), String> {
-        let end = &mut self.chains.entry(asked.vault).or_default().end;
-        let is_right = match (result, asked.ending) {
+        let end = &mut self.chains.entry(requested.vault).or_default().end;
+        let is_right = match (result, requested.ending) {
             (CommandResult::VaultDeleted, Some(DeletionStep::Purge)) => false,
             (CommandResult::VaultDeleted, _) => end.delete_requested.is_some(),
             (CommandResult::VaultPurged, Some(DeletionStep::Purge)) => end.is_deleted,
-            (CommandResult::VaultNotDeleted, Some(DeletionStep::Purge)) => !asked.is_late,
+            (CommandResult::VaultNotDeleted, Some(DeletionStep::Purge)) => !requested.is_late,
             _ => false,
         };
         end.is_deleted |= *result == CommandResult::VaultDeleted;
         end.is_purged |= *result == CommandResult::VaultPurged;
         match is_right {
             true => Ok(()),
-            false => Err(format!("{:?} of {} reported {result:?}", asked.ending, asked.vault)),
+            false => Err(format!("{:?} of {} reported {result:?}", requested.ending, requested.vault)),
         }
     }
 
@@ -278,68 +278,68 @@ impl Checker {
 
     /// Checks a write's response: the transaction is at the reported position in the chain, and after everything that
     /// was known when the request began.
-    pub(crate) fn answered(
+    pub(crate) fn replied(
         &mut self,
-        asked: &TrackedRequest,
+        requested: &TrackedRequest,
         id: usize,
         result: &CommandResult,
     ) -> CheckResult {
-        let (vault, is_checkpoint) = (asked.vault, asked.kind == RequestKind::Checkpoint);
+        let (vault, is_checkpoint) = (requested.vault, requested.kind == RequestKind::Checkpoint);
         let wrong = |detail: String| Err(("correct responses", format!("request {id}: {detail}")));
         let known = match result {
             CommandResult::VaultDeleted
             | CommandResult::VaultPurged
             | CommandResult::VaultNotDeleted => {
-                return match self.note_deletion(asked, result) {
+                return match self.note_deletion(requested, result) {
                     Ok(()) => Ok(()),
                     Err(detail) => wrong(detail),
                 };
             }
-            _ if asked.is_late => {
+            _ if requested.is_late => {
                 return wrong(format!("reported {result:?} after the vault was deleted"));
             }
             CommandResult::Write(WriteResult::Committed(committed)) => {
                 let place = (committed.height, committed.tx_index);
-                if asked.placed != Some(place) {
-                    return wrong(format!("reported {place:?}, but is at {:?}", asked.placed));
+                if requested.placed != Some(place) {
+                    return wrong(format!("reported {place:?}, but is at {:?}", requested.placed));
                 }
-                if committed.height <= asked.floor {
+                if committed.height <= requested.floor {
                     return wrong(format!(
                         "committed at height {}, but {} was already known",
-                        committed.height, asked.floor
+                        committed.height, requested.floor
                     ));
                 }
                 committed.height
             }
-            CommandResult::Write(WriteResult::SequenceDuplicate { .. }) => match asked.placed {
+            CommandResult::Write(WriteResult::SequenceDuplicate { .. }) => match requested.placed {
                 Some((height, _)) => height,
                 None => return wrong("reported a duplicate that is not in the chain".to_owned()),
             },
             CommandResult::Write(WriteResult::ConditionFailed(failure)) => {
                 let chain = self.chains.entry(vault).or_default();
-                return match asked.placed {
+                return match requested.placed {
                     Some(place) => wrong(format!("rejected, but is at {place:?}")),
-                    None if chain.was(failure, asked.floor) => Ok(()),
+                    None if chain.was(failure, requested.floor) => Ok(()),
                     None => wrong(format!(
                         "rejected with a state not seen since height {}: {failure:?}",
-                        asked.floor
+                        requested.floor
                     )),
                 };
             }
             CommandResult::System(SystemResult::NamespaceCreated { namespace, .. }) => {
-                if !self.namespaces.insert(namespace.0) || namespace.0 <= asked.floor {
-                    return wrong(format!("reported {namespace}, known {}", asked.floor));
+                if !self.namespaces.insert(namespace.0) || namespace.0 <= requested.floor {
+                    return wrong(format!("reported {namespace}, known {}", requested.floor));
                 }
                 namespace.0
             }
-            CommandResult::System(SystemResult::Refused(SystemRejection::NamespaceNameTaken {
+            CommandResult::System(SystemResult::Rejected(SystemRejection::NamespaceNameTaken {
                 namespace,
-            })) if asked.may_be_logged => namespace.0,
-            CommandResult::CheckpointRecorded if is_checkpoint && !asks_beyond(id) => {
+            })) if requested.may_be_logged => namespace.0,
+            CommandResult::CheckpointRecorded if is_checkpoint && !requests_beyond(id) => {
                 return Ok(());
             }
             CommandResult::CheckpointRejected(CheckpointRejection::BeyondTip)
-                if is_checkpoint && asks_beyond(id) =>
+                if is_checkpoint && requests_beyond(id) =>
             {
                 return Ok(());
             }
@@ -353,11 +353,11 @@ impl Checker {
     /// Checks a read: its value is that of its height, which is not below what was known when the request was made.
     pub(crate) fn read(
         &mut self,
-        asked: &TrackedRequest,
+        requested: &TrackedRequest,
         height: u64,
         found: Option<&(u64, Vec<u8>)>,
     ) -> CheckResult {
-        let (vault, key, floor) = (asked.vault, &asked.key, asked.floor);
+        let (vault, key, floor) = (requested.vault, &requested.key, requested.floor);
         let chain = self.chains.entry(vault).or_default();
         if height < floor {
             let detail = format!("{key} of {vault} at {height}, but {floor} was known before");
@@ -383,20 +383,20 @@ fn apply_transaction(
     requests: &mut [TrackedRequest],
 ) -> Result<(), String> {
     let number = transaction.actor.strip_prefix("request").and_then(|number| number.parse().ok());
-    let asked = number.and_then(|number: usize| requests.get_mut(number));
-    let asked =
-        asked.ok_or_else(|| format!("transaction from unknown actor {:?}", transaction.actor))?;
-    if let Some(before) = asked.placed {
+    let requested = number.and_then(|number: usize| requests.get_mut(number));
+    let requested =
+        requested.ok_or_else(|| format!("transaction from unknown actor {:?}", transaction.actor))?;
+    if let Some(before) = requested.placed {
         return Err(format!("{} is at {before:?} and at {place:?}", transaction.actor));
     }
-    if asked.vault != vault || asked.state == State::Refused {
+    if requested.vault != vault || requested.state == State::Rejected {
         return Err(format!("{} does not belong at {place:?}", transaction.actor));
     }
-    asked.placed = Some(place);
-    if transaction.operations.len() != asked.operations.len() {
+    requested.placed = Some(place);
+    if transaction.operations.len() != requested.operations.len() {
         return Err(format!("{} has different operations", transaction.actor));
     }
-    for (applied, wanted) in transaction.operations.iter().zip(&asked.operations) {
+    for (applied, wanted) in transaction.operations.iter().zip(&requested.operations) {
         let AppliedOperation::State { operation, outcome } = applied else {
             return Err("unexpected recovery operation".to_owned());
         };

@@ -243,48 +243,48 @@ fn responses_are_checked_against_the_chain() {
             repeated: false,
         }))
     };
-    let asked = |placed, floor| crate::workload::TrackedRequest::for_test(placed, floor);
+    let requested = |placed, floor| crate::workload::TrackedRequest::for_test(placed, floor);
     let mut checker = Checker::new(false);
     assert_eq!(
-        name(checker.answered(&asked(None, 0), 0, &reported(3))),
+        name(checker.replied(&requested(None, 0), 0, &reported(3))),
         "correct responses",
         "not in the chain"
     );
     assert_eq!(
-        name(checker.answered(&asked(Some((4, 0)), 0), 0, &reported(3))),
+        name(checker.replied(&requested(Some((4, 0)), 0), 0, &reported(3))),
         "correct responses"
     );
     assert_eq!(
-        name(checker.answered(&asked(Some((3, 0)), 3), 0, &reported(3))),
+        name(checker.replied(&requested(Some((3, 0)), 3), 0, &reported(3))),
         "correct responses",
         "too old"
     );
     let last = CommandResult::Write(WriteResult::SequenceDuplicate { last: 7 });
-    assert_eq!(name(checker.answered(&asked(None, 0), 0, &last)), "correct responses");
+    assert_eq!(name(checker.replied(&requested(None, 0), 0, &last)), "correct responses");
     assert_eq!(
-        name(checker.answered(&asked(None, 0), 0, &CommandResult::UnknownVault)),
+        name(checker.replied(&requested(None, 0), 0, &CommandResult::UnknownVault)),
         "correct responses"
     );
-    assert_eq!(name(checker.answered(&asked(Some((3, 0)), 2), 0, &reported(3))), "");
+    assert_eq!(name(checker.replied(&requested(Some((3, 0)), 2), 0, &reported(3))), "");
     assert_eq!(checker.known_height(VaultRef::new(1, 0)), 3);
-    assert_eq!(name(checker.read(&asked(None, 3), 2, None)), "fresh reads");
+    assert_eq!(name(checker.read(&requested(None, 3), 2, None)), "fresh reads");
     let wrong = (3, b"nobody wrote this".to_vec());
-    assert_eq!(name(checker.read(&asked(None, 3), 3, Some(&wrong))), "correct reads");
-    assert_eq!(name(checker.read(&asked(None, 3), 3, None)), "");
+    assert_eq!(name(checker.read(&requested(None, 3), 3, Some(&wrong))), "correct reads");
+    assert_eq!(name(checker.read(&requested(None, 3), 3, None)), "");
 }
 
 #[test]
 fn vault_deletion_is_requested_and_permanent() {
     let vault = VaultRef::new(1, 0);
-    let asked = |ending, is_late| {
-        let mut asked = crate::workload::TrackedRequest::for_test(None, 0);
-        (asked.ending, asked.is_late) = (ending, is_late);
-        asked
+    let requested = |ending, is_late| {
+        let mut requested = crate::workload::TrackedRequest::for_test(None, 0);
+        (requested.ending, requested.is_late) = (ending, is_late);
+        requested
     };
     let (delete, purge) = (Some(DeletionStep::Delete), Some(DeletionStep::Purge));
     let mut checker = Checker::new(false);
     let reported = |checker: &mut Checker, ending, is_late, result: &CommandResult| {
-        name(checker.answered(&asked(ending, is_late), 0, result))
+        name(checker.replied(&requested(ending, is_late), 0, result))
     };
     assert_eq!(name(checker.block(&block(0, 1), &[], &mut [])), "");
     // The deletion has not been requested yet.

@@ -22,7 +22,7 @@ pub(crate) enum State {
     /// Committed, or completed with a value.
     Acknowledged,
     /// Rejected without effect.
-    Refused,
+    Rejected,
     /// Abandoned: the outcome is unknown.
     Unknown,
 }

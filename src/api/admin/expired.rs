@@ -115,12 +115,12 @@ impl Api {
         let until = Instant::now() + in_time(call)?;
         // These are this node's own requests, even if the original one was forwarded.
         let own = Arc::new(call.as_internal());
-        let asked =
+        let requested =
             namespace.map_or(VaultRef::SYSTEM, |id| VaultRef { namespace: id, vault: VaultId(0) });
         // Refresh the metadata to include recently created vaults, then reject an unknown or deleted namespace.
-        own.refresh(asked).await?;
+        own.refresh(requested).await?;
         if namespace.is_some() {
-            known_shard(&call.context, asked)?;
+            known_shard(&call.context, requested)?;
         }
         let (mut tally, mut running, mut after) = (Tally::default(), JoinSet::new(), None);
         loop {
@@ -243,8 +243,8 @@ fn kept_failure(call: &Call, owner: Owner, reason: StopReason) -> Failure {
         StopReason::Time => Failure::Deadline,
         StopReason::Clocks => Failure::not_ready(CLOCKS_DIFFER),
         StopReason::Query(error) => query_failure(error),
-        StopReason::Refused(refusal) => {
-            call.refused(owner.shard, refusal).into_retryable("the removal is not confirmed")
+        StopReason::Rejected(rejection) => {
+            call.rejected(owner.shard, rejection).into_retryable("the removal is not confirmed")
         }
         StopReason::Rejected(CommandResult::WrongShard { owner_epoch }) => {
             Failure::WrongShard { owner_epoch }

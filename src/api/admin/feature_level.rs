@@ -59,11 +59,11 @@ async fn raise_locally(
 
 /// Queries every node for the highest feature level that it supports; `None` for a node that does not respond.
 async fn known_levels(context: &NodeContext) -> Vec<(Arc<NodeEntity>, Option<u8>)> {
-    let mut asked = JoinSet::new();
+    let mut requested = JoinSet::new();
     for node in context.directory.members() {
         let peers = context.peers.clone();
         let is_own = node.id == context.identity.node;
-        asked.spawn(async move {
+        requested.spawn(async move {
             let level = match is_own {
                 true => Some(known().into()),
                 false => known_level_of(&peers, &node).await,
@@ -73,7 +73,7 @@ async fn known_levels(context: &NodeContext) -> Vec<(Arc<NodeEntity>, Option<u8>
             (node, level)
         });
     }
-    let mut levels = asked.join_all().await;
+    let mut levels = requested.join_all().await;
     levels.sort_by_key(|(node, _)| node.id);
     levels
 }
@@ -103,7 +103,7 @@ mod tests {
         assert_eq!(next(&[("a", Some(2)), ("b", Some(2)), ("c", None)]), Ok(None));
         assert_eq!(next(&[("a", Some(3)), ("b", Some(3))]), Ok(Some(3)));
         assert_eq!(next(&[("a", Some(4)), ("b", Some(4))]), Ok(Some(4)), "releases may be skipped");
-        let refused = next(&[("a", Some(3)), ("b", Some(2)), ("c", None)]).unwrap_err();
-        assert!(refused.contains("level 3") && refused.contains("b, c"), "{refused}");
+        let rejected = next(&[("a", Some(3)), ("b", Some(2)), ("c", None)]).unwrap_err();
+        assert!(rejected.contains("level 3") && rejected.contains("b, c"), "{rejected}");
     }
 }

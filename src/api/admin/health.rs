@@ -147,11 +147,11 @@ impl v1::health_service_server::HealthService for Api {
 
 /// Conditions that need an operator's attention on a node that is ready.
 fn warnings(context: &NodeContext, leaderless: usize) -> Vec<String> {
-    let damaged = context.shards.statuses().iter().filter(|status| status.is_damaged).count();
+    let corrupt = context.shards.statuses().iter().filter(|status| status.is_corrupt).count();
     let counts = [
         (leaderless as u64, "shards have no known leader"),
         (context.under_replicated_shards() as u64, "shards are under-replicated"),
-        (damaged as u64, "replicas are corrupt"),
+        (corrupt as u64, "replicas are corrupt"),
         (context.signing.quarantine.count(), "vaults are in quarantine"),
     ];
     let found = counts.iter().filter(|(count, _)| *count > 0);

@@ -132,11 +132,11 @@ impl Api {
         let vault = ids::vault_ref(message.namespace_id, message.vault_id)?;
         vaults::known_shard(context, vault)?;
         let repair = context.signing.quarantine.request_repair(vault, message.force);
-        let (health, said) = state_of(repair);
+        let (health, output) = state_of(repair);
         let row = context.reader.tip(vault).ok().filter(|_| repair.is_none());
         Ok(Response::new(v1::RecoverVaultResponse {
             success: health != v1::VaultHealthProto::Diverged,
-            message: said.to_owned(),
+            message: output.to_owned(),
             health_status: health.into(),
             final_height: row.as_ref().map_or(0, |row| row.height),
             final_state_root: row.map(|row| row.state_root.into()),

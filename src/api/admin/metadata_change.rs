@@ -16,35 +16,35 @@ pub(crate) async fn change_directory(
 ) -> Result<SystemResult, Failure> {
     let body = command.encode().map_err(|error| Failure::field("request", error.to_string()))?;
     match call.propose(owner, CommandKind::System, &body).await? {
-        CommandResult::System(SystemResult::Refused(refusal)) => Err(refused(refusal)),
+        CommandResult::System(SystemResult::Rejected(rejection)) => Err(rejected(rejection)),
         CommandResult::System(result) => Ok(result),
         _ => Err(Failure::Internal("unexpected result type for a metadata command")),
     }
 }
 
-fn refused(refusal: SystemRejection) -> Failure {
-    match refusal {
+fn rejected(rejection: SystemRejection) -> Failure {
+    match rejection {
         SystemRejection::NamespaceNameTaken { .. } | SystemRejection::NamespaceIdTaken { .. } => {
-            Failure::NamespaceExists(refusal.to_string())
+            Failure::NamespaceExists(rejection.to_string())
         }
         SystemRejection::UnknownNamespace { .. } => Failure::UnknownNamespace,
         SystemRejection::NamespaceDeleted { .. } => Failure::DeletedNamespace,
         SystemRejection::UnknownVault { vault } => Failure::UnknownVault(vault),
         SystemRejection::VaultDeleted { vault } => Failure::DeletedVault(vault),
-        SystemRejection::UnknownShard { .. } => Failure::field("shard_id", refusal.to_string()),
-        SystemRejection::VaultExists { .. } => Failure::field("vault_id", refusal.to_string()),
-        SystemRejection::OtherNamespaceName { .. } => Failure::field("name", refusal.to_string()),
+        SystemRejection::UnknownShard { .. } => Failure::field("shard_id", rejection.to_string()),
+        SystemRejection::VaultExists { .. } => Failure::field("vault_id", rejection.to_string()),
+        SystemRejection::OtherNamespaceName { .. } => Failure::field("name", rejection.to_string()),
         SystemRejection::NamespaceNotEmpty { vaults, .. } => Failure::NamespaceNotEmpty { vaults },
         SystemRejection::LastNode => PlanBlocker::LastNode.into(),
         SystemRejection::UnknownNode { node } => PlanBlocker::UnknownNode { node }.into(),
         SystemRejection::NodeRemoved { node } => PlanBlocker::NodeRemoved { node }.into(),
         SystemRejection::NoGrant
         | SystemRejection::NoAdmin
-        | SystemRejection::TooManyGrants { .. } => Failure::AccessRejected(refusal.to_string()),
-        SystemRejection::LogEpochTooHigh { .. } => Failure::field("log_epoch", refusal.to_string()),
-        SystemRejection::TooManyChanges { .. } => Failure::field("request", refusal.to_string()),
+        | SystemRejection::TooManyGrants { .. } => Failure::AccessRejected(rejection.to_string()),
+        SystemRejection::LogEpochTooHigh { .. } => Failure::field("log_epoch", rejection.to_string()),
+        SystemRejection::TooManyChanges { .. } => Failure::field("request", rejection.to_string()),
         SystemRejection::IdsExhausted => Failure::Internal("all IDs are exhausted"),
-        _ => Failure::not_ready(refusal.to_string()),
+        _ => Failure::not_ready(rejection.to_string()),
     }
 }
 
@@ -57,23 +57,23 @@ mod tests {
     #[test]
     fn metadata_rejections_map_to_matching_failures() {
         let namespace = NamespaceId(4);
-        let taken = refused(SystemRejection::NamespaceNameTaken { namespace });
+        let taken = rejected(SystemRejection::NamespaceNameTaken { namespace });
         assert!(matches!(taken, Failure::NamespaceExists(_)));
         let reason = SystemRejection::NamespaceNameTaken { namespace };
         assert_eq!(taken.to_string(), format!("namespace conflict: {reason}"));
-        let unknown = refused(SystemRejection::UnknownNamespace { namespace });
+        let unknown = rejected(SystemRejection::UnknownNamespace { namespace });
         assert!(matches!(unknown, Failure::UnknownNamespace));
-        let early = refused(SystemRejection::NotBootstrapped);
+        let early = rejected(SystemRejection::NotBootstrapped);
         assert!(matches!(early, Failure::NotReady { .. }));
-        let shard = refused(SystemRejection::UnknownShard { shard: ShardId(9) });
+        let shard = rejected(SystemRejection::UnknownShard { shard: ShardId(9) });
         assert!(matches!(shard, Failure::Field { .. }));
         let node = NodeId(9);
-        for (refusal, expected) in [
+        for (rejection, expected) in [
             (SystemRejection::LastNode, PlanBlocker::LastNode),
             (SystemRejection::UnknownNode { node }, PlanBlocker::UnknownNode { node }),
             (SystemRejection::NodeRemoved { node }, PlanBlocker::NodeRemoved { node }),
         ] {
-            let found = refused(refusal);
+            let found = rejected(rejection);
             assert!(
                 matches!(&found, Failure::ChangeRejected(one) if *one == expected),
                 "{found:?}"

@@ -213,11 +213,11 @@ fn wire_shard(
         first_index: status.first_index,
         log_bytes: status.log_bytes,
         oldest_entry_age_seconds: age_seconds(context.shards.now().wall_ns, status.oldest_entry_ns),
-        is_asleep: status.is_hibernated,
+        is_hibernated: status.is_hibernated,
         snapshot_phase: wire_phase(status.snapshot).into(),
         configuration: Some(wire_configuration(&status.conf_state)),
         members: status.members.iter().map(|one| wire_member(one, status.last_index)).collect(),
-        damage: context.shards.damage(status.shard).unwrap_or_default(),
+        corruption: context.shards.corruption(status.shard).unwrap_or_default(),
         is_stopped: context.shards.is_apply_stopped(status.shard),
         is_leaderless: status.leaderless_ms >= context.shards.contact_limits().grace_ms(),
         is_lagging: matches!(
@@ -285,9 +285,9 @@ async fn known_nodes(
         address: node.address.clone(),
         zone: node.zone.clone(),
         reachable: is_reachable(node.id),
-        silent_seconds: match node.id == context.identity.node {
+        last_contact_seconds: match node.id == context.identity.node {
             true => 0,
-            false => context.peers.silent_for(node.store_id).as_secs(),
+            false => context.peers.unresponsive_for(node.store_id).as_secs(),
         },
     });
     reported.collect()

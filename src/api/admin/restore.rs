@@ -118,7 +118,7 @@ async fn restore_locally(
 fn restored(result: CommandResult) -> Result<RestoreProgress, Failure> {
     match result {
         CommandResult::Restored(restored) => {
-            restored.map_err(|refusal| Failure::field("blocks", refusal.to_string()))
+            restored.map_err(|rejection| Failure::field("blocks", rejection.to_string()))
         }
         _ => Err(Failure::Internal("unexpected result type for restoring blocks")),
     }

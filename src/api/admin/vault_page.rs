@@ -48,9 +48,9 @@ pub(super) fn vault_page(
 ) -> Option<VaultPage> {
     let (mut page, mut rows_left) = (VaultPage::default(), rows_max);
     while rows_left > 0 {
-        let asked = STEP.min(rows_left);
-        let step = directory.vaults(after, filter.namespace, asked)?;
-        let is_last = step.len() < asked;
+        let requested = STEP.min(rows_left);
+        let step = directory.vaults(after, filter.namespace, requested)?;
+        let is_last = step.len() < requested;
         rows_left -= step.len();
         after = step.last().map(|last| last.vault);
         for entity in step.into_iter().filter(|entity| filter.shows(entity)) {

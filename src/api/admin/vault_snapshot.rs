@@ -76,7 +76,7 @@ async fn catch_up(call: &Call, owner: Owner) -> Result<(), Failure> {
     let vault = owner.vault;
     // This is this node's own request, even if the original one was forwarded.
     let own = call.as_internal();
-    let question = v1::ReadRequest {
+    let probe = v1::ReadRequest {
         namespace_id: Some(vault.namespace.into()),
         vault_id: Some(vault.vault.into()),
         // Any key: only the height matters.
@@ -87,7 +87,7 @@ async fn catch_up(call: &Call, owner: Owner) -> Result<(), Failure> {
         Ok(v1::ReadResponse { value: None, block_height: row.height })
     };
     let target = ReadTarget::existing(vault, Consistency::Linearizable);
-    let height = own.read(method::READ, target, question, local).await?.into_inner().block_height;
+    let height = own.read(method::READ, target, probe, local).await?.into_inner().block_height;
     let is_reached = || call.owned_row(owner).map(|row| row.height >= height);
     call.context.blocks.wait_until(vault, is_reached).await
 }

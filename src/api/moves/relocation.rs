@@ -11,7 +11,7 @@ use ledger_shard::system::{BeginRelocation, EndRelocation};
 use ledger_shard::{SystemCommand, SystemResult};
 use ledger_types::{NodeId, OwnerEpoch, ShardId, VaultRef};
 
-use super::{Located, Wanted, change, close, move_response, refused};
+use super::{Located, Wanted, change, close, move_response, rejected};
 use crate::api::operator::cluster_state::check_hosts;
 use crate::cluster::relocations::{self, RelocationStage};
 use crate::error::Failure;
@@ -41,7 +41,7 @@ pub(super) async fn begin(
     let begin = BeginRelocation { source, target, pause_max_ms, vaults };
     let (pause, bytes) = match relocations::rehearse_relocation(access, &begin).await {
         Ok(measured) => measured,
-        Err(error) => return refused(call, error, source, first_epoch),
+        Err(error) => return rejected(call, error, source, first_epoch),
     };
     check_hosts(call, source, target, bytes).await?;
     let mut transit = None;
@@ -51,8 +51,8 @@ pub(super) async fn begin(
             Ok(_) => {
                 return Err(Failure::Internal("unexpected result type for starting a relocation"));
             }
-            Err(obstacle) => {
-                return Ok(move_response(source, first_epoch, Duration::ZERO, obstacle));
+            Err(blocker) => {
+                return Ok(move_response(source, first_epoch, Duration::ZERO, blocker));
             }
         };
     }
@@ -77,20 +77,20 @@ pub(super) async fn follow(
             return Ok(None);
         }
         let end = SystemCommand::EndRelocation(EndRelocation { transit: known.transit });
-        let obstacle = close(call, &end).await?;
-        return Ok(Some(move_response(wanted.shard, first_epoch, Duration::ZERO, obstacle)));
+        let blocker = close(call, &end).await?;
+        return Ok(Some(move_response(wanted.shard, first_epoch, Duration::ZERO, blocker)));
     }
     let owner = located.source.unwrap_or(known.target);
-    let (stage, obstacle) = match relocations::progress(access, &known).await {
+    let (stage, blocker) = match relocations::progress(access, &known).await {
         Ok(progress) => progress,
-        Err(error) => return refused(call, error, owner, first_epoch).map(Some),
+        Err(error) => return rejected(call, error, owner, first_epoch).map(Some),
     };
-    let obstacle = match obstacle {
-        Some(obstacle) => obstacle.to_string(),
+    let blocker = match blocker {
+        Some(blocker) => blocker.to_string(),
         None => placement_blocker(call, &known).await,
     };
     let steps = steps(call, known.source, Some(known.transit), known.target, stage, 0);
-    let response = move_response(owner, first_epoch, Duration::ZERO, obstacle);
+    let response = move_response(owner, first_epoch, Duration::ZERO, blocker);
     Ok(Some(v1::MoveVaultsResponse { steps, ..response }))
 }
 
@@ -99,8 +99,8 @@ pub(super) async fn follow(
 async fn placement_blocker(call: &Call, relocation: &RelocationEntity) -> String {
     let Some(snapshot) = call.context.planner.snapshot().await else { return String::new() };
     let shards = [relocation.transit, relocation.target].map(Some);
-    let obstacle = snapshot.obstacles.iter().find(|obstacle| shards.contains(&obstacle.shard()));
-    obstacle.map(ToString::to_string).unwrap_or_default()
+    let blocker = snapshot.blockers.iter().find(|blocker| shards.contains(&blocker.shard()));
+    blocker.map(ToString::to_string).unwrap_or_default()
 }
 
 /// Describes the remaining steps, including the size of the vaults if it is known.

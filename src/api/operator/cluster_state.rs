@@ -56,7 +56,7 @@ pub(super) fn wire_node(
         disk_used_bytes: report.map_or(0, |report| report.disk_used_bytes),
         disk_free_bytes: report.map_or(0, |report| report.disk_free_bytes),
         writes_per_second,
-        silent_ms: report.map(|_| u64::try_from(silence).unwrap_or(u64::MAX)),
+        last_contact_ms: report.map(|_| u64::try_from(silence).unwrap_or(u64::MAX)),
         is_stopping: report.is_some_and(|report| report.is_stopping),
     }
 }

@@ -89,7 +89,7 @@ async fn recover_locally(
             return Err(PlanBlocker::UnknownNode { node }.into());
         };
         let is_own = node == context.identity.node;
-        if is_own || context.peers.silent_for(entity.store_id) < gone_after() {
+        if is_own || context.peers.unresponsive_for(entity.store_id) < gone_after() {
             return Err(PlanBlocker::NodeAlive { node }.into());
         }
     }

@@ -62,32 +62,32 @@ impl Api {
         request: Request<v1::GetReceiptRequest>,
     ) -> Result<Response<v1::GetReceiptResponse>, Failure> {
         let (call, message) = Call::begin(&self.slot, request)?;
-        let asked = ReceiptQuery::of(&message)?;
-        let local = |owner| self.receipt_locally(&call, owner, asked);
-        call.serve(method::GET_RECEIPT, asked.vault, message, local).await
+        let requested = ReceiptQuery::of(&message)?;
+        let local = |owner| self.receipt_locally(&call, owner, requested);
+        call.serve(method::GET_RECEIPT, requested.vault, message, local).await
     }
 
     async fn receipt_locally(
         &self,
         call: &Call,
         owner: Owner,
-        asked: ReceiptQuery,
+        requested: ReceiptQuery,
     ) -> Result<v1::GetReceiptResponse, Failure> {
-        let size_min = covering_size(asked.height, asked.known_size);
+        let size_min = covering_size(requested.height, requested.known_size);
         if call.owned_row(owner)?.log_size < size_min {
             self.wait_for_size(call, owner, size_min).await?;
         }
         let reader = &call.context.reader;
         let found = blocking(usize::MAX, || {
-            let block = reader.block(asked.vault, asked.height).map_err(query_failure)?;
-            find(block, asked.transaction)
+            let block = reader.block(requested.vault, requested.height).map_err(query_failure)?;
+            find(block, requested.transaction)
         })?;
         let signed = self.checkpoint_covering(call, owner, size_min).await?;
-        let (header, _) = reader.block_header(asked.vault, asked.height).map_err(query_failure)?;
+        let (header, _) = reader.block_header(requested.vault, requested.height).map_err(query_failure)?;
         let size = signed.state.size;
         let header_path =
-            reader.inclusion(asked.vault, asked.height, size).map_err(query_failure)?;
-        let consistency = call.consistency_proof(asked.vault, asked.known_size, size)?;
+            reader.inclusion(requested.vault, requested.height, size).map_err(query_failure)?;
+        let consistency = call.consistency_proof(requested.vault, requested.known_size, size)?;
         let block = BlockProof { note: signed.note.clone(), header, header_path, consistency };
         let FoundTransaction { bytes, index, path } = found;
         let receipt = Receipt { block, transaction: bytes, index, path };
@@ -231,10 +231,10 @@ mod tests {
     fn find_reports_height_and_count_for_missing_transaction() {
         let absent = TransactionChoice::Id(TxId([9; 16]));
         for wanted in [absent, TransactionChoice::Index(3), TransactionChoice::Index(u32::MAX)] {
-            let refused = find(block(3), wanted).err();
+            let rejected = find(block(3), wanted).err();
             assert!(
-                matches!(refused, Some(Failure::NoSuchTransaction { height: 7, count: 3 })),
-                "{refused:?}"
+                matches!(rejected, Some(Failure::NoSuchTransaction { height: 7, count: 3 })),
+                "{rejected:?}"
             );
         }
     }

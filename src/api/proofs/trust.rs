@@ -53,12 +53,12 @@ impl Api {
             is_read_here.store(true, Ordering::Relaxed);
             Ok(v1::GetTrustBundleResponse { bundles, voter_sets: voter_sets.clone() })
         };
-        let answered = call.read(method::GET_TRUST_BUNDLE, target, message, local).await?;
+        let replied = call.read(method::GET_TRUST_BUNDLE, target, message, local).await?;
         if !is_read_here.load(Ordering::Relaxed) {
             // The remote node that read the bundles has already added the proofs.
-            return Ok(answered);
+            return Ok(replied);
         }
-        let (headers, mut response, extensions) = answered.into_parts();
+        let (headers, mut response, extensions) = replied.into_parts();
         // An inclusive range cannot overflow, even if the client sends the maximum sequence number.
         let numbers = from.saturating_add(1)..=u64::MAX;
         // The first bundle has no predecessor, so it is returned without a proof.

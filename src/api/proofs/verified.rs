@@ -122,7 +122,7 @@ impl Api {
             call.check_system_keys(&keys, message.at_height).await?;
         }
         check_heights(message.at_height, message.min_height)?;
-        let asked = VerifiedReadQuery {
+        let requested = VerifiedReadQuery {
             vault,
             keys: reads::verified_keys(&message.keys)?,
             height: message.at_height.or(message.min_height).unwrap_or(0),
@@ -130,10 +130,10 @@ impl Api {
         };
         let fresh = consistency(message.consistency)?;
         if message.at_height.is_some() {
-            let local = |owner| self.verified_past(&call, owner, &asked, fresh);
+            let local = |owner| self.verified_past(&call, owner, &requested, fresh);
             return call.serve(method::VERIFIED_GET, vault, message, local).await;
         }
-        let local = |owner| self.verified_locally(&call, owner, &asked, fresh);
+        let local = |owner| self.verified_locally(&call, owner, &requested, fresh);
         call.serve(method::VERIFIED_GET, vault, message, local).await
     }
 
@@ -143,21 +143,21 @@ impl Api {
         &self,
         call: &Call,
         owner: Owner,
-        asked: &VerifiedReadQuery,
+        requested: &VerifiedReadQuery,
         fresh: Consistency,
     ) -> Result<v1::VerifiedGetResponse, Failure> {
         let row = call.owned_row(owner)?;
-        if asked.known_size.is_some_and(|size| size > row.log_size) || asked.height > row.height {
-            self.wait_for_size(call, owner, covering_size(asked.height, asked.known_size)).await?;
+        if requested.known_size.is_some_and(|size| size > row.log_size) || requested.height > row.height {
+            self.wait_for_size(call, owner, covering_size(requested.height, requested.known_size)).await?;
         }
         if fresh == Consistency::Linearizable {
             call.fresh_row(owner, fresh).await?;
         }
-        let proved = match prove_under_cached(call, owner, &asked.keys)? {
+        let proved = match prove_under_cached(call, owner, &requested.keys)? {
             Some(proved) => proved,
-            None => self.prove_queued(call, owner, &asked.keys, Signature::Recent).await?,
+            None => self.prove_queued(call, owner, &requested.keys, Signature::Recent).await?,
         };
-        let growth = call.consistency_proof(asked.vault, asked.known_size, proved.tip.log_size)?;
+        let growth = call.consistency_proof(requested.vault, requested.known_size, proved.tip.log_size)?;
         package(proved, growth)
     }
 
@@ -165,27 +165,27 @@ impl Api {
         &self,
         call: &Call,
         owner: Owner,
-        asked: &VerifiedReadQuery,
+        requested: &VerifiedReadQuery,
         fresh: Consistency,
     ) -> Result<v1::VerifiedGetResponse, Failure> {
         if fresh == Consistency::Linearizable {
             call.fresh_row(owner, fresh).await?;
         }
-        call.check_kept(owner, asked.height)?;
-        let size_min = covering_size(asked.height, asked.known_size);
+        call.check_kept(owner, requested.height)?;
+        let size_min = covering_size(requested.height, requested.known_size);
         let signed = self.checkpoint_covering(call, owner, size_min).await?;
-        let sizes = LogSizes { log_size: Some(signed.state.size), known_size: asked.known_size };
+        let sizes = LogSizes { log_size: Some(signed.state.size), known_size: requested.known_size };
         let reader = &call.context.reader;
-        let prove = || reader.prove_at(asked.vault, asked.height, &asked.keys, sizes);
+        let prove = || reader.prove_at(requested.vault, requested.height, &requested.keys, sizes);
         let work = || tokio::task::block_in_place(prove).map_err(query_failure);
-        let mut state = call.run_historical_read(asked.vault, work).await?;
-        if state_of(asked.vault, &state) != signed.state {
+        let mut state = call.run_historical_read(requested.vault, work).await?;
+        if state_of(requested.vault, &state) != signed.state {
             // The vault's log was replaced between the checkpoint and the proof.
             return Err(Failure::WrongShard { owner_epoch: None });
         }
         let keys = std::mem::take(&mut state.keys);
         let path = std::mem::take(&mut state.consistency);
-        let growth = asked.known_size.map(|from_size| ConsistencyProof { from_size, path });
+        let growth = requested.known_size.map(|from_size| ConsistencyProof { from_size, path });
         package(ProvedState { tip: Arc::new(state), keys, signed }, growth)
     }
 

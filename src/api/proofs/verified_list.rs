@@ -71,12 +71,12 @@ impl Api {
         request: Request<v1::VerifiedListRequest>,
     ) -> Result<Response<v1::VerifiedListResponse>, Failure> {
         let (call, message) = Call::begin(&self.slot, request)?;
-        let asked = VerifiedListQuery::of(&message)?;
-        let Some(cursor) = self.cursor(&call, &asked.query(), &message.page_token)? else {
-            let local = |owner| self.first_page(&call, owner, &asked);
-            return call.serve(method::VERIFIED_LIST, asked.vault, message, local).await;
+        let requested = VerifiedListQuery::of(&message)?;
+        let Some(cursor) = self.cursor(&call, &requested.query(), &message.page_token)? else {
+            let local = |owner| self.first_page(&call, owner, &requested);
+            return call.serve(method::VERIFIED_LIST, requested.vault, message, local).await;
         };
-        if asked.min_height > cursor.height {
+        if requested.min_height > cursor.height {
             return Err(Failure::field(
                 "min_height",
                 "min_height is above the height of the page token",
@@ -86,16 +86,16 @@ impl Api {
         let freshness = Freshness { consistency: Consistency::Eventual, height_min: cursor.height };
         let local = |_: &VaultRow, _: &v1::VerifiedListRequest| {
             let reader = &call.context.reader;
-            let request = asked.request(Some(&cursor.after), call.page_bytes());
+            let request = requested.request(Some(&cursor.after), call.page_bytes());
             let sizes = LogSizes::default();
-            let prove = || reader.prove_list_at(asked.vault, cursor.height, &request, sizes);
+            let prove = || reader.prove_list_at(requested.vault, cursor.height, &request, sizes);
             let proved = blocking(usize::MAX, prove).map_err(query_failure)?;
             let ProvedList { list, values, .. } = proved.ok_or(Failure::PageToken)?;
-            let next_page_token = self.token_after(&call, &asked, cursor.height, &list);
+            let next_page_token = self.token_after(&call, &requested, cursor.height, &list);
             let package = page(list, values, true).encode();
             Ok(v1::VerifiedListResponse { package, height: cursor.height, next_page_token })
         };
-        let target = ReadTarget::existing(asked.vault, freshness).at(Some(cursor.height));
+        let target = ReadTarget::existing(requested.vault, freshness).at(Some(cursor.height));
         call.read(method::VERIFIED_LIST, target, message, local).await
     }
 
@@ -103,31 +103,31 @@ impl Api {
         &self,
         call: &Call,
         owner: Owner,
-        asked: &VerifiedListQuery,
+        requested: &VerifiedListQuery,
     ) -> Result<v1::VerifiedListResponse, Failure> {
-        if asked.consistency == Consistency::Linearizable {
+        if requested.consistency == Consistency::Linearizable {
             call.fresh_row(owner, Consistency::Linearizable).await?;
         }
-        let mut size_min = asked.size_min();
-        match asked.at_height {
+        let mut size_min = requested.size_min();
+        match requested.at_height {
             Some(height) => call.check_kept(owner, height)?,
             None => size_min = size_min.max(call.owned_row(owner)?.log_size),
         }
         let signed = self.checkpoint_covering(call, owner, size_min).await?;
-        let prove = || tokio::task::block_in_place(|| prove_first(call, asked, &signed));
-        let proved = match asked.at_height {
-            Some(_) => call.run_historical_read(asked.vault, prove).await,
+        let prove = || tokio::task::block_in_place(|| prove_first(call, requested, &signed));
+        let proved = match requested.at_height {
+            Some(_) => call.run_historical_read(requested.vault, prove).await,
             None => prove(),
         };
         let ProvedList { mut state, list, values } = proved?;
-        if state_of(asked.vault, &state) != signed.state {
+        if state_of(requested.vault, &state) != signed.state {
             // The vault's log was replaced between the checkpoint and the proof.
             return Err(Failure::WrongShard { owner_epoch: None });
         }
         let path = std::mem::take(&mut state.consistency);
-        let growth = asked.known_size.map(|from_size| ConsistencyProof { from_size, path });
+        let growth = requested.known_size.map(|from_size| ConsistencyProof { from_size, path });
         let block = block_proof(&state, &signed, growth)?;
-        let next_page_token = self.token_after(call, asked, state.height, &list);
+        let next_page_token = self.token_after(call, requested, state.height, &list);
         let package = VerifiedList { block, page: page(list, values, false) }.encode();
         Ok(v1::VerifiedListResponse { package, height: state.height, next_page_token })
     }
@@ -135,14 +135,14 @@ impl Api {
     fn token_after(
         &self,
         call: &Call,
-        asked: &VerifiedListQuery,
+        requested: &VerifiedListQuery,
         height: u64,
         list: &ListProof,
     ) -> String {
-        let Some(last) = list.continuation_key(&asked.prefix) else { return String::new() };
+        let Some(last) = list.continuation_key(&requested.prefix) else { return String::new() };
         // The client decides what has expired.
         let cursor = PageCursor { height, time_seconds: 0, after: last.to_vec() };
-        self.tokens(&call.context).seal(&asked.query(), &cursor)
+        self.tokens(&call.context).seal(&requested.query(), &cursor)
     }
 }
 
@@ -150,22 +150,22 @@ impl Api {
 /// at the historical height from stored rows.
 fn prove_first(
     call: &Call,
-    asked: &VerifiedListQuery,
+    requested: &VerifiedListQuery,
     signed: &SignedCheckpoint,
 ) -> Result<ProvedList, Failure> {
     let reader = &call.context.reader;
-    let request = asked.request(None, call.page_bytes());
-    if asked.at_height.is_none() {
-        let tip = reader.prove_list(asked.vault, &request, asked.known_size);
+    let request = requested.request(None, call.page_bytes());
+    if requested.at_height.is_none() {
+        let tip = reader.prove_list(requested.vault, &request, requested.known_size);
         let tip = tip.map_err(query_failure)?;
-        if let Some(tip) = tip.filter(|tip| state_of(asked.vault, &tip.state) == signed.state) {
+        if let Some(tip) = tip.filter(|tip| state_of(requested.vault, &tip.state) == signed.state) {
             return Ok(tip);
         }
     }
     let size = signed.state.size;
-    let height = asked.at_height.unwrap_or(size.saturating_sub(1));
-    let sizes = LogSizes { log_size: Some(size), known_size: asked.known_size };
-    let proved = reader.prove_list_at(asked.vault, height, &request, sizes);
+    let height = requested.at_height.unwrap_or(size.saturating_sub(1));
+    let sizes = LogSizes { log_size: Some(size), known_size: requested.known_size };
+    let proved = reader.prove_list_at(requested.vault, height, &request, sizes);
     let nothing_kept = Failure::Internal("unexpected missing cursor key on a first page");
     proved.map_err(query_failure)?.ok_or(nothing_kept)
 }
@@ -180,7 +180,7 @@ fn page(proof: ListProof, values: Vec<Option<Vec<u8>>>, is_later: bool) -> ListP
 mod tests {
     use super::*;
 
-    fn asked(change: impl Fn(&mut v1::VerifiedListRequest)) -> Result<VerifiedListQuery, Failure> {
+    fn requested(change: impl Fn(&mut v1::VerifiedListRequest)) -> Result<VerifiedListQuery, Failure> {
         let list = ListSelector::Resource { resource: "doc:1".to_owned(), relation: None };
         let mut request = v1::VerifiedListRequest {
             namespace_id: Some(v1::NamespaceId { id: 1 }),
@@ -194,11 +194,11 @@ mod tests {
     #[test]
     fn checkpoint_size_covers_height_and_known_size() {
         let sizes = |at_height, min_height, known_size| {
-            let asked = asked(|request| {
+            let requested = requested(|request| {
                 (request.at_height, request.min_height) = (at_height, min_height);
                 request.known_size = known_size;
             });
-            asked.map(|asked| asked.size_min()).ok()
+            requested.map(|requested| requested.size_min()).ok()
         };
         assert_eq!(sizes(None, None, None), Some(1));
         assert_eq!(sizes(Some(4), None, Some(3)), Some(5));
@@ -214,10 +214,10 @@ mod tests {
         use crate::api::reads::page_token::PageTokens;
 
         let tokens = PageTokens::new(ClusterId([5; 16]));
-        let list = asked(|_| ()).unwrap();
+        let list = requested(|_| ()).unwrap();
         let cursor = PageCursor { height: 3, time_seconds: 0, after: b"\x02k".to_vec() };
         let token = tokens.seal(&list.query(), &cursor);
-        let larger = asked(|request| request.limit = 7).unwrap();
+        let larger = requested(|request| request.limit = 7).unwrap();
         assert_eq!(tokens.open(&larger.query(), &token).unwrap(), cursor);
         let narrower = |request: &mut v1::VerifiedListRequest| {
             let relation = Some("viewer".to_owned());
@@ -225,9 +225,9 @@ mod tests {
             request.list = Some(list.into());
         };
         for other in [
-            asked(narrower).unwrap(),
-            asked(|request| request.at_height = Some(3)).unwrap(),
-            asked(|request| request.vault_id = Some(v1::VaultId { id: 2 })).unwrap(),
+            requested(narrower).unwrap(),
+            requested(|request| request.at_height = Some(3)).unwrap(),
+            requested(|request| request.vault_id = Some(v1::VaultId { id: 2 })).unwrap(),
         ] {
             assert!(matches!(tokens.open(&other.query(), &token), Err(Failure::PageToken)));
         }

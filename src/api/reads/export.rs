@@ -136,9 +136,9 @@ fn freshness(
     message: &v1::ExportBulkRequest,
     position: Option<&Position>,
 ) -> Result<Freshness, Failure> {
-    let asked = consistency(message.consistency)?;
+    let requested = consistency(message.consistency)?;
     let height = position.map(|position| position.height).or(message.at_height);
-    let Some(height_min) = height else { return Ok(asked.into()) };
+    let Some(height_min) = height else { return Ok(requested.into()) };
     if message.at_height.is_some_and(|height| height != height_min) {
         return Err(Failure::field("at_height", "at_height differs from the height of the cursor"));
     }

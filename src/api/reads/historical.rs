@@ -114,9 +114,9 @@ impl Api {
         let (call, message) = Call::begin(&self.slot, request)?;
         let vault = ids::vault_ref(message.namespace_id, message.vault_id)?;
         let after = headers_after(message.include_chain_proof, message.trusted_height)?;
-        let asked = HistoricalReadQuery::new(vault, message.key.clone(), message.at_height, after)?;
+        let requested = HistoricalReadQuery::new(vault, message.key.clone(), message.at_height, after)?;
         let local = |_: &VaultRow, _: &v1::VerifiedReadRequest| {
-            let found = blocking(usize::MAX, || asked.find(&call))?;
+            let found = blocking(usize::MAX, || requested.find(&call))?;
             Ok(v1::VerifiedReadResponse {
                 value: found.value,
                 block_height: found.block_height,
@@ -125,7 +125,7 @@ impl Api {
                 chain_proof: found.chain_proof,
             })
         };
-        call.read(method::VERIFIED_READ, asked.target(), message, local).await
+        call.read(method::VERIFIED_READ, requested.target(), message, local).await
     }
 
     pub(crate) async fn historical_read(
@@ -141,14 +141,14 @@ impl Api {
             ));
         }
         let after = headers_after(message.include_chain_proof, message.trusted_height)?;
-        let asked =
+        let requested =
             HistoricalReadQuery::new(vault, message.key.clone(), Some(message.at_height), after)?;
         let local = |_: &VaultRow, message: &v1::HistoricalReadRequest| {
-            let found = blocking(usize::MAX, || asked.find(&call))?;
+            let found = blocking(usize::MAX, || requested.find(&call))?;
             let block_header = found.block_header.filter(|_| message.include_proof);
             Ok(v1::HistoricalReadResponse { block_header, ..found })
         };
-        call.read(method::HISTORICAL_READ, asked.target(), message, local).await
+        call.read(method::HISTORICAL_READ, requested.target(), message, local).await
     }
 }
 

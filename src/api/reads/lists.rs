@@ -92,7 +92,7 @@ impl Api {
         let vault = ids::vault_ref(message.namespace_id, message.vault_id)?;
         reads::key_prefix("key_prefix", &message.key_prefix)?;
         let query = entities_query(vault, &message);
-        let asked = ListQuery {
+        let requested = ListQuery {
             vault,
             at_height: message.at_height,
             items_max: reads::page_items("limit", message.limit)?,
@@ -100,13 +100,13 @@ impl Api {
             cursor: self.cursor(&call, &query, &message.page_token)?,
         };
         let local = |_: &VaultRow, message: &v1::ListEntitiesRequest| {
-            let (page, time_s) = blocking(asked.items_max, || entity_page(&call, &asked, message))?;
+            let (page, time_s) = blocking(requested.items_max, || entity_page(&call, &requested, message))?;
             let next_page_token = self.token(&call, &query, &page, time_s);
             let entities = page.items.into_iter().map(wire_entity).collect();
             Ok(v1::ListEntitiesResponse { entities, block_height: page.height, next_page_token })
         };
         let absent = v1::ListEntitiesResponse::default();
-        let target = ReadTarget::or_empty(vault, asked.freshness(), absent).at(asked.height());
+        let target = ReadTarget::or_empty(vault, requested.freshness(), absent).at(requested.height());
         call.read(method::LIST_ENTITIES, target, message, local).await
     }
 
@@ -118,7 +118,7 @@ impl Api {
         let vault = ids::vault_ref(message.namespace_id, message.vault_id)?;
         let filter = reads::relationship_filter(&message)?;
         let query = relationships_query(vault, &filter, message.at_height);
-        let asked = ListQuery {
+        let requested = ListQuery {
             vault,
             at_height: message.at_height,
             items_max: reads::page_items("limit", message.limit)?,
@@ -131,9 +131,9 @@ impl Api {
                 resource: filter.resource.as_deref(),
                 relation: filter.relation.as_deref(),
                 subject: filter.subject.as_deref(),
-                at_height: asked.height(),
+                at_height: requested.height(),
             };
-            let limits = asked.limits(call.page_bytes());
+            let limits = requested.limits(call.page_bytes());
             let read = || call.context.reader.relationships(wanted, limits);
             // A filter may skip many rows before it fills a page.
             let page = blocking(usize::MAX, read).map_err(query_failure)?;
@@ -145,7 +145,7 @@ impl Api {
             })
         };
         let absent = v1::ListRelationshipsResponse::default();
-        let target = ReadTarget::or_empty(vault, asked.freshness(), absent).at(asked.height());
+        let target = ReadTarget::or_empty(vault, requested.freshness(), absent).at(requested.height());
         call.read(method::LIST_RELATIONSHIPS, target, message, local).await
     }
 
@@ -157,7 +157,7 @@ impl Api {
         let vault = ids::vault_ref(message.namespace_id, message.vault_id)?;
         lists::resource_type(&message.resource_type)?;
         let query = resources_query(vault, &message);
-        let asked = ListQuery {
+        let requested = ListQuery {
             vault,
             at_height: message.at_height,
             items_max: reads::page_items("limit", message.limit)?,
@@ -166,8 +166,8 @@ impl Api {
         };
         let local = |_: &VaultRow, message: &v1::ListResourcesRequest| {
             let resource_type = &message.resource_type;
-            let wanted = ResourceQuery { vault, resource_type, at_height: asked.height() };
-            let limits = asked.limits(call.page_bytes());
+            let wanted = ResourceQuery { vault, resource_type, at_height: requested.height() };
+            let limits = requested.limits(call.page_bytes());
             let read = || call.context.reader.resources(wanted, limits);
             // One seek per resource takes longer than reading as many rows.
             let page = blocking(usize::MAX, read).map_err(query_failure)?;
@@ -176,7 +176,7 @@ impl Api {
             Ok(v1::ListResourcesResponse { resources, block_height, next_page_token })
         };
         let absent = v1::ListResourcesResponse::default();
-        let target = ReadTarget::or_empty(vault, asked.freshness(), absent).at(asked.height());
+        let target = ReadTarget::or_empty(vault, requested.freshness(), absent).at(requested.height());
         call.read(method::LIST_RESOURCES, target, message, local).await
     }
 }
@@ -184,24 +184,24 @@ impl Api {
 /// A page of entities and the time at which their expiry was checked, fixed by the list's first page.
 fn entity_page(
     call: &Call,
-    asked: &ListQuery,
+    requested: &ListQuery,
     message: &v1::ListEntitiesRequest,
 ) -> Result<(Page<Entity>, u64), Failure> {
     let reader = &call.context.reader;
-    let vault = asked.vault;
+    let vault = requested.vault;
     let failed = query_failure;
-    let time_s = match &asked.cursor {
+    let time_s = match &requested.cursor {
         Some(cursor) => cursor.time_seconds,
-        None => reader.read_time_s(vault, asked.at_height, expiry_time_ns(call)).map_err(failed)?,
+        None => reader.read_time_s(vault, requested.at_height, expiry_time_ns(call)).map_err(failed)?,
     };
     let query = EntityQuery {
         vault,
         prefix: &message.key_prefix,
-        at_height: asked.height(),
+        at_height: requested.height(),
         time_s,
         include_expired: message.include_expired,
     };
-    Ok((reader.entities(query, asked.limits(call.page_bytes())).map_err(failed)?, time_s))
+    Ok((reader.entities(query, requested.limits(call.page_bytes())).map_err(failed)?, time_s))
 }
 
 pub(crate) fn wire_entity(entity: Entity) -> v1::Entity {
@@ -307,17 +307,17 @@ mod tests {
 
     #[test]
     fn later_pages_use_height_of_first_page() {
-        let mut asked = ListQuery {
+        let mut requested = ListQuery {
             vault: VaultRef::new(1, 0),
             at_height: None,
             items_max: 10,
             consistency: Consistency::Linearizable,
             cursor: None,
         };
-        assert_eq!(asked.freshness().consistency, Consistency::Linearizable);
-        assert_eq!((asked.freshness().height_min, asked.height()), (0, None));
-        asked.cursor = Some(PageCursor { height: 8, time_seconds: 1, after: Vec::new() });
-        assert_eq!(asked.freshness().consistency, Consistency::Eventual);
-        assert_eq!((asked.freshness().height_min, asked.height()), (8, Some(8)));
+        assert_eq!(requested.freshness().consistency, Consistency::Linearizable);
+        assert_eq!((requested.freshness().height_min, requested.height()), (0, None));
+        requested.cursor = Some(PageCursor { height: 8, time_seconds: 1, after: Vec::new() });
+        assert_eq!(requested.freshness().consistency, Consistency::Eventual);
+        assert_eq!((requested.freshness().height_min, requested.height()), (8, Some(8)));
     }
 }

@@ -208,9 +208,9 @@ mod tests {
         let tokens = PageTokens::new(ClusterId([1; 16]));
         let token = tokens.seal_bytes(&query("a"), &cursor());
         for at in 0..token.len() {
-            let mut damaged = token.clone();
-            damaged[at] ^= 1;
-            let opened = tokens.open_bytes(&query("a"), &damaged);
+            let mut corrupt = token.clone();
+            corrupt[at] ^= 1;
+            let opened = tokens.open_bytes(&query("a"), &corrupt);
             assert!(matches!(opened, Err(Failure::PageToken)), "byte {at}");
         }
         for len in 0..token.len() {

@@ -160,7 +160,7 @@ mod tests {
         let fits = (0..8).map(|_| Some(entity(1 << 20))).chain([None]).collect();
         assert_eq!(batch_response(&keys, 4, fits).unwrap().results.len(), 9);
         let too_large = (0..9).map(|_| Some(entity(1 << 20))).collect();
-        let refused = batch_response(&keys, 4, too_large);
-        assert!(matches!(refused, Err(Failure::ResponseTooLarge { .. })));
+        let rejected = batch_response(&keys, 4, too_large);
+        assert!(matches!(rejected, Err(Failure::ResponseTooLarge { .. })));
     }
 }

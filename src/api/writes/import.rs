@@ -155,15 +155,15 @@ impl Import {
 
     async fn take_all(&mut self, mut chunks: Chunks) -> Result<(), Failure> {
         self.report().await?;
-        let mut heard = Instant::now();
+        let mut received = Instant::now();
         while self.api.slot.stage() < Stage::Draining {
             let rest = self.cooldown_until.saturating_duration_since(Instant::now());
             let (rests, has_room) = (!rest.is_zero(), self.has_room());
             let pause = if rests { rest.min(POLL_INTERVAL) } else { POLL_INTERVAL };
             if rests || !self.in_flight.is_empty() {
                 // The client need not send anything in the meantime.
-                heard = Instant::now();
-            } else if heard.elapsed() >= idle_time() {
+                received = Instant::now();
+            } else if received.elapsed() >= idle_time() {
                 self.call.context.metrics.idle_streams.inc();
                 return Err(Failure::IdleStream);
             }
@@ -180,7 +180,7 @@ impl Import {
             };
             match message {
                 Ok(Some(message)) => {
-                    heard = Instant::now();
+                    received = Instant::now();
                     let operations = self.take(message)?;
                     self.throttle_after(operations);
                 }

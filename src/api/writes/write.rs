@@ -170,7 +170,7 @@ pub(crate) fn write_response(
             return Err(Failure::ContractMixed { contract, last });
         }
         WriteResult::SequenceExhausted => return Err(sequence_exhausted()),
-        refused => v1::write_response::Result::Error(error_of(refused)),
+        rejected => v1::write_response::Result::Error(error_of(rejected)),
     };
     Ok(v1::WriteResponse { result: Some(result) })
 }
@@ -375,15 +375,15 @@ mod tests {
     #[test]
     fn finalize_reports_unknown_outcome_after_earlier_attempt() {
         let response = |result| Ok(Response::new(v1::WriteResponse { result: Some(result) }));
-        let refused = |code: v1::WriteErrorCode| {
+        let rejected = |code: v1::WriteErrorCode| {
             let error = v1::WriteError { code: code.into(), ..v1::WriteError::default() };
             response(v1::write_response::Result::Error(error))
         };
         let committed = || response(v1::write_response::Result::Success(Default::default()));
-        let failed = || refused(v1::WriteErrorCode::KeyExists);
+        let failed = || rejected(v1::WriteErrorCode::KeyExists);
         let unknown = |outcome| matches!(outcome, Err(Failure::OutcomeUnknown));
         assert!(finalize(committed(), true).is_ok() && finalize(failed(), false).is_ok());
-        assert!(finalize(refused(v1::WriteErrorCode::IdempotencyKeyReused), true).is_ok());
+        assert!(finalize(rejected(v1::WriteErrorCode::IdempotencyKeyReused), true).is_ok());
         assert!(unknown(finalize(failed(), true)));
         assert!(unknown(finalize(Err(Failure::Overloaded), true)));
         assert!(matches!(finalize(Err(Failure::Overloaded), false), Err(Failure::Overloaded)));

@@ -38,7 +38,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long after its deadline a forwarded write may still finish.
 const FORWARDED_GRACE: Duration = Duration::from_secs(1);
 /// Maximum number of writes accepted before yielding to other tasks.
-const ACCEPTED_AT_ONCE_MAX: usize = 64;
+const ACCEPT_BATCH_MAX: usize = 64;
 /// Capacity of the outcome queue: a full window, plus as many writes that have timed out.
 const COMPLETIONS_MAX: usize = 2 * STREAM_WRITES_MAX;
 /// Method path under which the request duration metric records these writes.
@@ -70,11 +70,11 @@ impl InFlightWrite {
     /// Returns true if the write has timed out. A forwarded write gets a grace period, since it almost always completes
     /// on its own.
     fn is_late(&self, now: Instant) -> bool {
-        let patience = match self.stage {
+        let wait_timeout = match self.stage {
             WriteStage::Forwarded { .. } => FORWARDED_GRACE,
             WriteStage::Proposed { .. } | WriteStage::Queued => Duration::ZERO,
         };
-        self.deadline.is_past(now, patience)
+        self.deadline.is_past(now, wait_timeout)
     }
 }
 
@@ -228,7 +228,7 @@ impl WriteStream {
         self.last_used = Instant::now();
         self.durations.observe((self.last_used - ended.began).as_secs_f64());
         let mut response = outcome.unwrap_or_else(|failure| v1::WriteStreamResponse {
-            result: Some(v1::write_stream_response::Result::Refusal(failure.into())),
+            result: Some(v1::write_stream_response::Result::Rejection(failure.into())),
             ..v1::WriteStreamResponse::default()
         });
         response.correlation_id = ended.correlation_id;
@@ -351,7 +351,7 @@ impl Stream for WriteStream {
             }
             if this.poll_client(context) {
                 taken += 1;
-                if taken < ACCEPTED_AT_ONCE_MAX {
+                if taken < ACCEPT_BATCH_MAX {
                     continue;
                 }
                 context.waker().wake_by_ref();
@@ -378,7 +378,7 @@ pub(crate) fn idle_time() -> Duration {
 
 fn plain(response: v1::WriteResponse) -> v1::WriteStreamResponse {
     v1::WriteStreamResponse {
-        result: Some(v1::write_stream_response::Result::Answer(response)),
+        result: Some(v1::write_stream_response::Result::Reply(response)),
         ..v1::WriteStreamResponse::default()
     }
 }

@@ -15,13 +15,13 @@
 
 use ledger_types::ClusterId;
 
-use crate::membership::{Founder, GenesisPromise};
+use crate::membership::{InitialMember, GenesisPromise};
 
 /// A peer's response to a probe.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerView {
     /// The peer's identity.
-    pub founder: Founder,
+    pub initial_member: InitialMember,
     /// The number of initial members that the peer expects.
     pub expect: usize,
     /// The cluster that the peer is a member of, if any.
@@ -34,7 +34,7 @@ pub struct PeerView {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BootstrapView {
     /// Identity of the local node.
-    pub me: Founder,
+    pub me: InitialMember,
     /// The number of initial members that this node expects; at least 1.
     pub expect: usize,
     /// The genesis promise that this node held during the whole poll.
@@ -50,7 +50,7 @@ pub struct BootstrapView {
     /// True if the proposer of the held promise has been unresponsive for too long.
     pub is_proposer_gone: bool,
     /// Number of other initial members of the held promise that may be running but do not respond.
-    pub silent_initial_members: usize,
+    pub unresponsive_initial_members: usize,
 }
 
 /// The next bootstrap step.
@@ -67,7 +67,7 @@ pub enum Step {
     /// Request the promise of every initial member, and adopt the genesis once all have promised.
     Drive,
     /// Propose a new genesis with these initial members, sorted by name, this node first.
-    Propose(Vec<Founder>),
+    Propose(Vec<InitialMember>),
     /// Do nothing yet.
     Wait(WaitReason),
     /// Do nothing until the configuration is repaired: the peers belong to two clusters.
@@ -79,7 +79,7 @@ pub enum Step {
 #[allow(missing_docs, reason = "fields are named after what they hold")]
 pub enum WaitReason {
     /// Fewer nodes have responded than the expected number of initial members.
-    Founders {
+    InitialMembers {
         /// Number of nodes that responded, including this one.
         present: usize,
     },
@@ -112,32 +112,32 @@ fn step_with_promise(view: &BootstrapView, promise: &GenesisPromise) -> Step {
     if others.clone().any(|(_, cluster)| cluster == promise.cluster()) {
         return Step::Complete;
     }
-    if others.any(|(peer, _)| promise.node_of(peer.founder.store).is_some()) {
+    if others.any(|(peer, _)| promise.node_of(peer.initial_member.store).is_some()) {
         return Step::Release;
     }
     let proposer = promise.proposer();
     if proposer.store == view.me.store {
         return if must_withdraw(view, promise) { Step::Release } else { Step::Drive };
     }
-    let response = view.peers.iter().find(|peer| peer.founder.store == proposer.store);
+    let response = view.peers.iter().find(|peer| peer.initial_member.store == proposer.store);
     match response {
         Some(response) if response.promise.as_ref() != Some(promise) => Step::Release,
-        None if view.is_proposer_gone && view.silent_initial_members == 0 => Step::Abandon,
+        None if view.is_proposer_gone && view.unresponsive_initial_members == 0 => Step::Abandon,
         _ => Step::Wait(WaitReason::Proposer { name: proposer.name.clone() }),
     }
 }
 
 /// Whether the proposer of a genesis should withdraw it in favor of another one.
 fn must_withdraw(view: &BootstrapView, promise: &GenesisPromise) -> bool {
-    if promise.founders().len() != view.expect || promise.proposer() != &view.me {
+    if promise.initial_members().len() != view.expect || promise.proposer() != &view.me {
         return true;
     }
     let rank = |one: &GenesisPromise| (one.proposer().name.clone(), one.cluster());
     view.peers.iter().any(|peer| {
-        let replaced = promise.founders().iter().any(|founder| {
-            founder.name == peer.founder.name && *founder != peer_as_promised(peer, founder)
+        let replaced = promise.initial_members().iter().any(|initial_member| {
+            initial_member.name == peer.initial_member.name && *initial_member != peer_as_promised(peer, initial_member)
         });
-        let is_initial_member = promise.node_of(peer.founder.store).is_some();
+        let is_initial_member = promise.node_of(peer.initial_member.store).is_some();
         let yields = is_initial_member
             && peer.promise.as_ref().is_some_and(|other| rank(other) < rank(promise));
         replaced || yields
@@ -145,8 +145,8 @@ fn must_withdraw(view: &BootstrapView, promise: &GenesisPromise) -> bool {
 }
 
 /// The peer's identity, completed with the zone, which probes do not report.
-fn peer_as_promised(peer: &PeerView, promised: &Founder) -> Founder {
-    Founder { zone: promised.zone.clone(), ..peer.founder.clone() }
+fn peer_as_promised(peer: &PeerView, promised: &InitialMember) -> InitialMember {
+    InitialMember { zone: promised.zone.clone(), ..peer.initial_member.clone() }
 }
 
 fn step_alone(view: &BootstrapView) -> Step {
@@ -162,29 +162,29 @@ fn step_alone(view: &BootstrapView) -> Step {
         return Step::Wait(WaitReason::Proposer { name: promise.proposer().name.clone() });
     }
     let me = (&view.me, view.expect);
-    let peers = view.peers.iter().map(|peer| (&peer.founder, peer.expect));
-    let mut present: Vec<(&Founder, usize)> = peers.chain([me]).collect();
+    let peers = view.peers.iter().map(|peer| (&peer.initial_member, peer.expect));
+    let mut present: Vec<(&InitialMember, usize)> = peers.chain([me]).collect();
     present.sort_by(|low, high| low.0.name.cmp(&high.0.name));
     if let Some(pair) = present.windows(2).find(|pair| pair[0].0.name == pair[1].0.name) {
         return Step::Wait(WaitReason::SameName { name: pair[0].0.name.clone() });
     }
     if present.len() < view.expect {
-        return Step::Wait(WaitReason::Founders { present: present.len() });
+        return Step::Wait(WaitReason::InitialMembers { present: present.len() });
     }
     if !may_choose(view, present.len() + view.unanswered) {
         return Step::Wait(WaitReason::OtherNodes { unanswered: view.unanswered });
     }
-    let founders = &present[..view.expect];
-    if !founders.iter().any(|(founder, _)| founder.store == view.me.store) {
+    let initial_members = &present[..view.expect];
+    if !initial_members.iter().any(|(initial_member, _)| initial_member.store == view.me.store) {
         return Step::Wait(WaitReason::Cluster);
     }
-    if let Some((founder, expect)) = founders.iter().find(|(_, expect)| *expect != view.expect) {
-        return Step::Wait(WaitReason::OtherExpect { name: founder.name.clone(), expect: *expect });
+    if let Some((initial_member, expect)) = initial_members.iter().find(|(_, expect)| *expect != view.expect) {
+        return Step::Wait(WaitReason::OtherExpect { name: initial_member.name.clone(), expect: *expect });
     }
-    if founders[0].0.store != view.me.store {
-        return Step::Wait(WaitReason::Proposer { name: founders[0].0.name.clone() });
+    if initial_members[0].0.store != view.me.store {
+        return Step::Wait(WaitReason::Proposer { name: initial_members[0].0.name.clone() });
     }
-    Step::Propose(founders.iter().map(|(founder, _)| (*founder).clone()).collect())
+    Step::Propose(initial_members.iter().map(|(initial_member, _)| (*initial_member).clone()).collect())
 }
 
 /// True if every other possible choice of initial members intersects this one: either all listed nodes responded, so

@@ -11,7 +11,7 @@ use ledger_proof::system_entity::NodeEntity;
 use ledger_proto::convert::peers;
 use ledger_proto::internal::peer_client::PeerClient;
 use ledger_proto::internal::{
-    self, ProbeRequest, ProbeResponse, Refusal, RefusalReason, hello_response,
+    self, ProbeRequest, ProbeResponse, Rejection, RejectionReason, hello_response,
 };
 use ledger_types::{ClusterId, NodeId, StoreId};
 use tokio::task::JoinSet;
@@ -24,7 +24,7 @@ use crate::membership::promises::BootstrapState;
 use crate::membership::proof::{Purpose, Statement, draw_challenge};
 use crate::membership::record::Voter;
 use crate::membership::{
-    Founder, GenesisPromise, MESSAGE_BYTES_MAX, Membership, PeerResolver, PeerState, is_majority,
+    InitialMember, GenesisPromise, MESSAGE_BYTES_MAX, Membership, PeerResolver, PeerState, is_majority,
     still_alive_timeout, wire_initial_member,
 };
 use crate::transport::channels::endpoint;
@@ -85,22 +85,22 @@ impl Peers {
         let promise = self.state.standing().promise().cloned();
         let mut responses = ProbeResults::default();
         let listed = self.addresses().await;
-        self.ask(listed.clone(), &mut responses).await;
+        self.query(listed.clone(), &mut responses).await;
         if responses.peers.is_empty() {
             let mut remembered = self.remembered();
             remembered.retain(|address| !listed.contains(address));
-            self.ask(remembered, &mut responses).await;
+            self.query(remembered, &mut responses).await;
         }
         let ProbeResults { peers, mut members, unanswered } = responses;
         members.sort();
         let peers: Vec<PeerView> = peers.into_values().collect();
         let is_stable = self.is_stable(&peers);
         let is_proposer_gone = self.is_proposer_gone(promise.as_ref(), &peers);
-        let silent_initial_members = promise
+        let unresponsive_initial_members = promise
             .as_ref()
-            .map_or(0, |promise| self.silent_initial_members(promise, &peers, &unanswered));
+            .map_or(0, |promise| self.unresponsive_initial_members(promise, &peers, &unanswered));
         let view = BootstrapView {
-            me: local.founder(),
+            me: local.initial_member(),
             expect: local.bootstrap_expect as usize,
             promise,
             peers,
@@ -108,15 +108,15 @@ impl Peers {
             is_list_complete: matches!(self.settings.peers, PeerSource::Listed(_)),
             is_stable,
             is_proposer_gone,
-            silent_initial_members,
+            unresponsive_initial_members,
         };
         PollResult { view, unanswered, members }
     }
 
-    async fn ask(&mut self, addresses: Vec<String>, responses: &mut ProbeResults) {
+    async fn query(&mut self, addresses: Vec<String>, responses: &mut ProbeResults) {
         let local = self.state.local().clone();
         let request = probe_request(&self.state);
-        let mut asked = JoinSet::new();
+        let mut requested = JoinSet::new();
         for address in addresses {
             let Some(mut client) = self.client(&address) else {
                 responses.unanswered.push(address);
@@ -124,16 +124,16 @@ impl Peers {
             };
             let request = request.clone();
             let state = self.state.clone();
-            asked.spawn(async move { (address, ask_one(&state, &mut client, request).await) });
+            requested.spawn(async move { (address, query_one(&state, &mut client, request).await) });
         }
-        for (address, response) in asked.join_all().await {
+        for (address, response) in requested.join_all().await {
             match response {
-                Some((peer, _)) if peer.founder.store == local.store => {}
+                Some((peer, _)) if peer.initial_member.store == local.store => {}
                 // A node without a cluster trusts only nodes that have the join secret.
                 Some((peer, false))
                     if !matches!(self.state.standing(), BootstrapState::Member(_)) =>
                 {
-                    let name = peer.founder.name;
+                    let name = peer.initial_member.name;
                     if self.passed_over.insert(address.clone()) {
                         tracing::warn!(
                             name,
@@ -145,7 +145,7 @@ impl Peers {
                 }
                 Some((peer, _)) => {
                     responses.members.extend(peer.cluster.map(|cluster| (cluster, address)));
-                    responses.peers.insert(peer.founder.store, peer);
+                    responses.peers.insert(peer.initial_member.store, peer);
                 }
                 // This node's own listener may be slow to respond; it is not a missing peer.
                 None if address == local.address => {}
@@ -184,7 +184,7 @@ impl Peers {
     }
 
     fn is_stable(&mut self, peers: &[PeerView]) -> bool {
-        let stores: Vec<StoreId> = peers.iter().map(|peer| peer.founder.store).collect();
+        let stores: Vec<StoreId> = peers.iter().map(|peer| peer.initial_member.store).collect();
         match &self.stable {
             Some((same, since)) if *same == stores => since.elapsed() >= self.settings.stable_time,
             _ => {
@@ -203,33 +203,33 @@ impl Peers {
             return false;
         };
         let proposer = promise.proposer().store;
-        let is_there = peers.iter().any(|peer| peer.founder.store == proposer);
-        let heard = match self.proposer {
+        let is_there = peers.iter().any(|peer| peer.initial_member.store == proposer);
+        let received = match self.proposer {
             Some((cluster, at)) if cluster == promise.cluster() && !is_there => at,
             _ => Instant::now(),
         };
-        self.proposer = Some((promise.cluster(), heard));
-        heard.elapsed().min(self.state.unasked_for()) >= self.settings.proposer_time_max
+        self.proposer = Some((promise.cluster(), received));
+        received.elapsed().min(self.state.unasked_for()) >= self.settings.proposer_time_max
     }
 
     /// Counts the initial members, other than this node and the proposer, that may be at an unresponsive address. An
     /// address from DNS does not identify its node, so it may belong to any of them.
-    fn silent_initial_members(
+    fn unresponsive_initial_members(
         &self,
         promise: &GenesisPromise,
         peers: &[PeerView],
         unanswered: &[String],
     ) -> usize {
         let own = self.state.local().store;
-        let others = promise.founders().iter().skip(1).filter(|founder| founder.store != own);
-        let is_silent = |founder: &&Founder| {
+        let others = promise.initial_members().iter().skip(1).filter(|initial_member| initial_member.store != own);
+        let is_unresponsive = |initial_member: &&InitialMember| {
             let may_be_there = match self.settings.peers {
-                PeerSource::Listed(_) => unanswered.contains(&founder.address),
+                PeerSource::Listed(_) => unanswered.contains(&initial_member.address),
                 PeerSource::Service(_) => !unanswered.is_empty(),
             };
-            may_be_there && !peers.iter().any(|peer| peer.founder.store == founder.store)
+            may_be_there && !peers.iter().any(|peer| peer.initial_member.store == initial_member.store)
         };
-        others.filter(is_silent).count()
+        others.filter(is_unresponsive).count()
     }
 }
 
@@ -242,12 +242,12 @@ struct ProbeResults {
 
 fn probe_request(state: &PeerState) -> ProbeRequest {
     let local = state.local();
-    let founder = Some(wire_initial_member(&local.founder()));
-    ProbeRequest { founder, bootstrap_expect: local.bootstrap_expect, challenge: draw_challenge() }
+    let initial_member = Some(wire_initial_member(&local.initial_member()));
+    ProbeRequest { initial_member, bootstrap_expect: local.bootstrap_expect, challenge: draw_challenge() }
 }
 
 /// Probes one node, and checks whether it has this node's join secret; true if none is configured.
-async fn ask_one(
+async fn query_one(
     state: &PeerState,
     client: &mut PeerClient<Channel>,
     request: ProbeRequest,
@@ -264,8 +264,8 @@ async fn ask_one(
 
 /// The store of the node that currently responds at an address; `None` if none does.
 pub(crate) async fn store_at(state: &PeerState, address: &str) -> Option<StoreId> {
-    let (peer, _) = ask_one(state, &mut client(address)?, probe_request(state)).await?;
-    Some(peer.founder.store)
+    let (peer, _) = query_one(state, &mut client(address)?, probe_request(state)).await?;
+    Some(peer.initial_member.store)
 }
 
 /// The highest feature level that a node's build supports; `None` if the node does not respond or rejects this one.
@@ -275,10 +275,10 @@ pub(crate) async fn known_level_of(state: &PeerState, node: &NodeEntity) -> Opti
     let introducing =
         send_handshake(state, &mut client, internal::Lane::Control, node.store_id, &drawn);
     let (_, response, challenge) = timeout(PROBE_TIMEOUT, introducing).await.ok()?.ok()?;
-    let hello_response::Answer::Identity(identity) = response.answer? else { return None };
-    let answering =
+    let hello_response::Reply::Identity(identity) = response.reply? else { return None };
+    let replying =
         state.check_handshake_response(&identity, &challenge, &*state.serving()?.resolver).ok()?;
-    (answering.node() == node.id).then_some(identity.feature_level)
+    (replying.node() == node.id).then_some(identity.feature_level)
 }
 
 /// Probes a node. Returns its store ID, and the random challenge that this node must sign.
@@ -288,7 +288,7 @@ pub(crate) async fn challenge(
 ) -> Option<(StoreId, Vec<u8>)> {
     let request = probe_request(state);
     let response = timeout(PROBE_TIMEOUT, client.probe(request)).await.ok()?.ok()?.into_inner();
-    let store = peers::store("store_id", &response.founder?.store_id).ok()?;
+    let store = peers::store("store_id", &response.initial_member?.store_id).ok()?;
     Some((store, response.challenge))
 }
 
@@ -298,16 +298,16 @@ pub(crate) struct Handshakes {
     /// True if a quorum of `_system` voters accepts this node.
     is_accepted: bool,
     /// A peer's rejection of this node's store, if there was one.
-    pub(crate) refusal: Option<Refusal>,
+    pub(crate) rejection: Option<Rejection>,
 }
 
 impl Handshakes {
     /// True if the node may start to serve. Peers may briefly remain connected to its previous process. A minority that
     /// keeps claiming this, or that rejects the node permanently, is corrupt or dishonest and is ignored.
     pub(crate) fn may_serve(&self, waited: Duration) -> bool {
-        match &self.refusal {
+        match &self.rejection {
             None => true,
-            Some(refusal) if refusal.reason() == RefusalReason::StillAlive => {
+            Some(rejection) if rejection.reason() == RejectionReason::StillAlive => {
                 self.is_accepted && waited >= still_alive_timeout()
             }
             Some(_) => self.is_accepted,
@@ -318,41 +318,41 @@ impl Handshakes {
 /// Performs handshakes with these addresses concurrently. The node stops if a quorum rejects its store permanently (see
 /// [`PeerState::handle_rejection`]); unresponsive peers have no effect. Peers that accept the node report their addresses.
 pub(crate) async fn introduce(state: &Arc<PeerState>, addresses: Vec<String>) -> Handshakes {
-    let mut asked = JoinSet::new();
+    let mut requested = JoinSet::new();
     for address in addresses {
         let (state, Some(mut client)) = (state.clone(), client(&address)) else { continue };
-        asked.spawn(async move {
+        requested.spawn(async move {
             let (to, drawn) = challenge(&state, &mut client).await?;
             let lane = internal::Lane::Control;
             let introducing = send_handshake(&state, &mut client, lane, to, &drawn);
             let (_, response, challenge) = timeout(PROBE_TIMEOUT, introducing).await.ok()?.ok()?;
-            Some((response.answer?, challenge))
+            Some((response.reply?, challenge))
         });
     }
     let resolver = VoterResolver(state.voters());
     let mut accepted = BTreeSet::from([state.local().store]);
-    let mut refusals: Vec<Refusal> = Vec::new();
-    for (response, challenge) in asked.join_all().await.into_iter().flatten() {
+    let mut rejections: Vec<Rejection> = Vec::new();
+    for (response, challenge) in requested.join_all().await.into_iter().flatten() {
         match response {
-            hello_response::Answer::Identity(identity) => {
+            hello_response::Reply::Identity(identity) => {
                 if let Ok(peer) = state.check_handshake_response(&identity, &challenge, &resolver) {
                     state.accepted_by(&peer);
                     accepted.insert(peer.store());
                 }
             }
-            hello_response::Answer::Refusal(refusal) => {
-                state.handle_rejection(&refusal);
-                refusals.push(refusal);
+            hello_response::Reply::Rejection(rejection) => {
+                state.handle_rejection(&rejection);
+                rejections.push(rejection);
             }
         }
     }
     let count = resolver.0.iter().filter(|voter| accepted.contains(&voter.store)).count();
-    let of = |reasons: &[RefusalReason]| {
-        refusals.iter().find(|refusal| reasons.contains(&refusal.reason())).cloned()
+    let of = |reasons: &[RejectionReason]| {
+        rejections.iter().find(|rejection| reasons.contains(&rejection.reason())).cloned()
     };
-    let doubt = of(&[RefusalReason::StillAlive]);
-    let refusal = doubt.or_else(|| of(&[RefusalReason::Removed, RefusalReason::RolledBack]));
-    Handshakes { is_accepted: is_majority(count, resolver.0.len()), refusal }
+    let doubt = of(&[RejectionReason::StillAlive]);
+    let rejection = doubt.or_else(|| of(&[RejectionReason::Removed, RejectionReason::RolledBack]));
+    Handshakes { is_accepted: is_majority(count, resolver.0.len()), rejection }
 }
 
 /// The last known voters, for use before the cluster metadata is read.
@@ -393,19 +393,19 @@ async fn resolve(service: &str) -> Vec<String> {
 
 /// Parses a probe response; `None` if it is malformed.
 fn peer_view(response: &ProbeResponse) -> Option<PeerView> {
-    let wire = response.founder.as_ref()?;
-    let founder = Founder {
+    let wire = response.initial_member.as_ref()?;
+    let initial_member = InitialMember {
         name: wire.name.clone(),
         store: peers::store("store_id", &wire.store_id).ok()?,
         public_key: peers::public_key("public_key", &wire.public_key).ok()?,
         address: wire.address.clone(),
         zone: String::new(),
     };
-    founder.check().ok()?;
+    initial_member.check().ok()?;
     let promise = match response.promise.as_slice() {
         [] => None,
         bytes => Some(GenesisPromise::decode(bytes).ok()?),
     };
     let cluster = peers::cluster("cluster_id", &response.cluster_id).ok()?;
-    Some(PeerView { founder, expect: response.bootstrap_expect as usize, cluster, promise })
+    Some(PeerView { initial_member, expect: response.bootstrap_expect as usize, cluster, promise })
 }

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ledger_proto::internal::{Joined, Refusal, RefusalReason, join_response};
+use ledger_proto::internal::{Joined, Rejection, RejectionReason, join_response};
 use ledger_types::ClusterId;
 use tokio::time::timeout;
 
@@ -22,24 +22,24 @@ const JOIN_HOPS_MAX: usize = 4;
 const REPORT_AGAIN: Duration = Duration::from_millis(500);
 
 /// Sends join requests to members of the cluster, following leader hints. Errors are permanent rejections.
-pub(crate) async fn ask_members(
+pub(crate) async fn query_members(
     state: &PeerState,
     members: Vec<String>,
     cluster: ClusterId,
     reported: &mut WaitLog,
-) -> Result<Option<Joined>, Refusal> {
+) -> Result<Option<Joined>, Rejection> {
     for member in members {
         let mut address = member;
         for _ in 0..JOIN_HOPS_MAX {
             match request_join(state, &address, cluster).await {
                 Ok(joined) => return Ok(Some(joined)),
-                Err(Some(refusal)) if is_final(&refusal) => return Err(refusal),
-                Err(Some(refusal)) if !refusal.leader_address.is_empty() => {
-                    address = refusal.leader_address;
+                Err(Some(rejection)) if is_final(&rejection) => return Err(rejection),
+                Err(Some(rejection)) if !rejection.leader_address.is_empty() => {
+                    address = rejection.leader_address;
                 }
-                Err(Some(refusal)) => {
+                Err(Some(rejection)) => {
                     reported
-                        .log_status(format!("not registered yet: {}", refusal.detail), &[address]);
+                        .log_status(format!("not registered yet: {}", rejection.detail), &[address]);
                     break;
                 }
                 Err(None) => break,
@@ -54,14 +54,14 @@ async fn request_join(
     state: &PeerState,
     address: &str,
     cluster: ClusterId,
-) -> Result<Joined, Option<Refusal>> {
+) -> Result<Joined, Option<Rejection>> {
     let mut client = probe::client(address).ok_or(None)?;
-    let asking = async {
+    let requesting = async {
         let (to, challenge) = probe::challenge(state, &mut client).await?;
         Some(client.join(state.join_request(cluster, to, &challenge)).await)
     };
-    let response = match timeout(JOIN_TIMEOUT, asking).await {
-        Ok(Some(Ok(response))) => response.into_inner().answer,
+    let response = match timeout(JOIN_TIMEOUT, requesting).await {
+        Ok(Some(Ok(response))) => response.into_inner().reply,
         Ok(Some(Err(status))) => {
             tracing::info!(address, %status, "failed to send join request");
             return Err(None);
@@ -69,29 +69,29 @@ async fn request_join(
         Ok(None) | Err(_) => return Err(None),
     };
     match response {
-        Some(join_response::Answer::Joined(joined)) => Ok(joined),
-        Some(join_response::Answer::Refusal(refusal)) => Err(Some(refusal)),
+        Some(join_response::Reply::Joined(joined)) => Ok(joined),
+        Some(join_response::Reply::Rejection(rejection)) => Err(Some(rejection)),
         None => Err(None),
     }
 }
 
 /// True if the rejection is permanent, so that a retry cannot succeed.
-fn is_final(refusal: &Refusal) -> bool {
-    match refusal.reason() {
-        RefusalReason::OtherCluster
-        | RefusalReason::ProtocolVersion
-        | RefusalReason::UnknownStore
-        | RefusalReason::Removed
-        | RefusalReason::RolledBack
-        | RefusalReason::NameTaken
-        | RefusalReason::Unproved
-        | RefusalReason::Malformed => true,
-        RefusalReason::Unspecified
-        | RefusalReason::NotBootstrapped
-        | RefusalReason::AlreadyBootstrapped
-        | RefusalReason::OtherPromise
-        | RefusalReason::StillAlive
-        | RefusalReason::NotLeader => false,
+fn is_final(rejection: &Rejection) -> bool {
+    match rejection.reason() {
+        RejectionReason::OtherCluster
+        | RejectionReason::ProtocolVersion
+        | RejectionReason::UnknownStore
+        | RejectionReason::Removed
+        | RejectionReason::RolledBack
+        | RejectionReason::NameTaken
+        | RejectionReason::Unproved
+        | RejectionReason::Malformed => true,
+        RejectionReason::Unspecified
+        | RejectionReason::NotBootstrapped
+        | RejectionReason::AlreadyBootstrapped
+        | RejectionReason::OtherPromise
+        | RejectionReason::StillAlive
+        | RejectionReason::NotLeader => false,
     }
 }
 
@@ -133,11 +133,11 @@ async fn register_address(
         None => false,
     };
     let is_taken = here
-        || match ask_members(state, members, cluster, reported).await {
+        || match query_members(state, members, cluster, reported).await {
             Ok(joined) => joined.is_some_and(|joined| state.is_own_registration(&joined)),
-            Err(refusal) => {
+            Err(rejection) => {
                 reported
-                    .log_status(format!("address update was rejected: {}", refusal.detail), &[]);
+                    .log_status(format!("address update was rejected: {}", rejection.detail), &[]);
                 false
             }
         };
@@ -149,5 +149,5 @@ async fn register_address(
 
 fn own_join_request(state: &PeerState) -> JoiningNode {
     let local = state.local();
-    JoiningNode { node: local.founder(), has_join_secret: true, feature_level: local.feature_level }
+    JoiningNode { node: local.initial_member(), has_join_secret: true, feature_level: local.feature_level }
 }

@@ -65,7 +65,7 @@ async fn bootstrap_works_with_single_node() {
     assert_eq!(outcome.identity.node, NodeId(1));
     let hex = outcome.identity.cluster.to_string();
     assert_eq!(outcome.identity.domain, format!("{}.ledger", &hex[..16]));
-    assert!(outcome.founding.is_some());
+    assert!(outcome.bootstrapping.is_some());
     assert_ne!(outcome.identity.cluster, ClusterId::default());
 }
 
@@ -79,7 +79,7 @@ async fn bootstrap_of_three_nodes_assigns_ids_by_name() {
         let outcome = outcome.as_ref().expect("founded");
         assert_eq!(outcome.identity.node, NodeId(index as u64 + 1));
         assert_eq!(outcome.genesis, genesis);
-        assert_eq!(outcome.founding.as_ref(), Some(&genesis));
+        assert_eq!(outcome.bootstrapping.as_ref(), Some(&genesis));
     }
     // A restart needs only the rows: no other node is running, and none is listed.
     let restarted = PeerState::open(nodes[1].rows.clone(), nodes[1].state.local().clone());
@@ -91,7 +91,7 @@ async fn bootstrap_of_three_nodes_assigns_ids_by_name() {
     restarted.remember_addresses(&addresses).expect("writes");
     assert_eq!(nodes[1].state.remembered_addresses(), Ok(addresses));
     let restarted = PeerState::open(nodes[1].rows.clone(), nodes[1].state.local().clone());
-    assert!(restarted.expect("opens").established().expect("a member").founding.is_none());
+    assert!(restarted.expect("opens").established().expect("a member").bootstrapping.is_none());
 }
 
 #[tokio::test]
@@ -129,24 +129,24 @@ async fn bootstrap_survives_crash_at_every_write() {
 
 #[tokio::test]
 async fn join_succeeds_and_rejects_taken_name_permanently() {
-    let founders = nodes(1, 1).await;
-    let founded = establish_all(&founders).await.remove(0).expect("founded");
-    founders[0].serve();
+    let initial_members = nodes(1, 1).await;
+    let bootstrapped = establish_all(&initial_members).await.remove(0).expect("founded");
+    initial_members[0].serve();
     let joiner = TestNode::start(5, 1, MemoryRows::new()).await;
-    let listed = settings(&addresses(&founders));
+    let listed = settings(&addresses(&initial_members));
     let joined = establish(&joiner.state, &listed).await.expect("joins");
-    assert_eq!(joined.identity.cluster, founded.identity.cluster);
-    assert_eq!(joined.identity.domain, founded.identity.domain);
-    assert_eq!(joined.genesis, founded.genesis);
-    assert_eq!((joined.identity.node, joined.founding), (NodeId(1005), None));
+    assert_eq!(joined.identity.cluster, bootstrapped.identity.cluster);
+    assert_eq!(joined.identity.domain, bootstrapped.identity.domain);
+    assert_eq!(joined.genesis, bootstrapped.genesis);
+    assert_eq!((joined.identity.node, joined.bootstrapping), (NodeId(1005), None));
     let reopened = PeerState::open(joiner.rows.clone(), joiner.state.local().clone());
     let reopened = reopened.expect("opens").established().expect("a member");
     assert_eq!(reopened.identity.node, NodeId(1005));
 
-    founders[0].directory.take_name("e");
+    initial_members[0].directory.take_name("e");
     let twin = TestNode::start(5, 1, MemoryRows::new()).await;
     match establish(&twin.state, &listed).await {
-        Err(BootstrapError::Refused { reason, .. }) => {
+        Err(BootstrapError::Rejected { reason, .. }) => {
             assert_eq!(reason, "REFUSAL_REASON_NAME_TAKEN");
         }
         other => panic!("not refused: {other:?}"),
@@ -156,18 +156,18 @@ async fn join_succeeds_and_rejects_taken_name_permanently() {
 
 #[tokio::test]
 async fn join_follows_leader_hint() {
-    let founders = nodes(2, 2).await;
-    let outcomes = establish_all(&founders).await;
+    let initial_members = nodes(2, 2).await;
+    let outcomes = establish_all(&initial_members).await;
     let cluster = clusters(&outcomes);
-    founders[0].serve();
-    founders[1].serve();
-    founders[0].directory.point_to(&founders[1].address);
+    initial_members[0].serve();
+    initial_members[1].serve();
+    initial_members[0].directory.point_to(&initial_members[1].address);
     let joiner = TestNode::start(5, 1, MemoryRows::new()).await;
-    let listed = settings(&addresses(&founders[..1]));
+    let listed = settings(&addresses(&initial_members[..1]));
     let joined = establish(&joiner.state, &listed).await.expect("joins");
     assert_eq!(vec![joined.identity.cluster], cluster);
-    assert_eq!(founders[1].directory.joined(), [StoreId([5; 16])]);
-    assert!(founders[0].directory.joined().is_empty());
+    assert_eq!(initial_members[1].directory.joined(), [StoreId([5; 16])]);
+    assert!(initial_members[0].directory.joined().is_empty());
 }
 
 #[tokio::test]
@@ -188,9 +188,9 @@ async fn restart_rejects_changed_node_name() {
     establish_all(&nodes).await.remove(0).expect("founded");
     let mut local = nodes[0].state.local().clone();
     local.name = "z".to_owned();
-    let refused = PeerState::open(nodes[0].rows.clone(), local);
+    let rejected = PeerState::open(nodes[0].rows.clone(), local);
     let expected = StateError::NameChanged { stored: "a".to_owned(), configured: "z".to_owned() };
-    match refused {
+    match rejected {
         Err(error) => assert_eq!(error, expected),
         other => panic!("not refused: {other:?}"),
     }
@@ -271,12 +271,12 @@ async fn membership_persists_in_real_store() {
     };
     let store = Arc::new(open());
     let state = PeerState::open(store.clone(), local(&store)).expect("opens");
-    let founded = establish(&state, &settings(&[])).await.expect("founded");
-    assert_eq!(store.cluster(), Ok(Some(founded.identity.cluster)));
+    let bootstrapped = establish(&state, &settings(&[])).await.expect("founded");
+    assert_eq!(store.cluster(), Ok(Some(bootstrapped.identity.cluster)));
     drop((state, store));
     let store = Arc::new(open());
     let state = PeerState::open(store.clone(), local(&store)).expect("opens");
     let again = state.established().expect("a member");
-    assert_eq!(again.genesis, founded.genesis);
-    assert_eq!(again.identity.boot_counter, founded.identity.boot_counter + 1);
+    assert_eq!(again.genesis, bootstrapped.genesis);
+    assert_eq!(again.identity.boot_counter, bootstrapped.identity.boot_counter + 1);
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use ledger_proof::system_entity::{NodeEntity, NodeState};
-use ledger_shard::{Refusal, RegisterNode, Role, SystemCommand, SystemRejection, SystemResult};
+use ledger_shard::{Rejection, RegisterNode, Role, SystemCommand, SystemRejection, SystemResult};
 use ledger_types::limits::{CLUSTER_NODES_MAX, JOINS_PER_SECOND_MAX};
 use ledger_types::{NodeId, ShardId, StoreId, VaultRef};
 
@@ -15,7 +15,7 @@ use super::LocalMetadataService;
 use crate::cluster::bootstrap::probe::store_at;
 use crate::cluster::commands::propose_system;
 use crate::cluster::feature_level::of_cluster;
-use crate::membership::{Founder, JoinRejection, JoiningNode, gone_after};
+use crate::membership::{InitialMember, JoinRejection, JoiningNode, gone_after};
 use crate::shards::read_index;
 
 /// Timeout for the checks before a node is registered.
@@ -101,15 +101,15 @@ impl LocalMetadataService {
         match self.cache.copy.node_of_store(joining.node.store) {
             // The request is signed with the key that it contains, so only the registered key may cause a log entry.
             Some(known) if known.public_key != joining.node.public_key => {
-                let refusal = SystemRejection::PublicKeyChanged { node: known.id };
-                return Err(JoinRejection::Unproved(refusal.to_string()));
+                let rejection = SystemRejection::PublicKeyChanged { node: known.id };
+                return Err(JoinRejection::Unproved(rejection.to_string()));
             }
             Some(known) if is_as_known(&known, &joining.node) => return Ok(known.id),
             // For a known store, the replicated command decides.
             Some(_) => {}
             None => self.check_unknown_store(&joining, &mut earlier).await?,
         }
-        let Founder { name, store: store_id, public_key, address, zone } = joining.node;
+        let InitialMember { name, store: store_id, public_key, address, zone } = joining.node;
         let register = RegisterNode { name, store_id, public_key, address, zone };
         let command = SystemCommand::RegisterNode(register);
         match propose_system(shards, &command).await {
@@ -119,18 +119,18 @@ impl LocalMetadataService {
                 }
                 Ok(node)
             }
-            Ok(SystemResult::Refused(refusal)) => match refusal {
+            Ok(SystemResult::Rejected(rejection)) => match rejection {
                 SystemRejection::NotBootstrapped | SystemRejection::MajorityAtRisk { .. } => {
-                    Err(JoinRejection::Unavailable(refusal.to_string()))
+                    Err(JoinRejection::Unavailable(rejection.to_string()))
                 }
                 SystemRejection::NodeRemoved { .. } => {
-                    Err(JoinRejection::Removed(refusal.to_string()))
+                    Err(JoinRejection::Removed(rejection.to_string()))
                 }
-                other => Err(JoinRejection::Refused(other.to_string())),
+                other => Err(JoinRejection::Rejected(other.to_string())),
             },
             Ok(other) => Err(JoinRejection::Unavailable(format!("unexpected result {other:?}"))),
-            Err(Refusal::NotLeader(_) | Refusal::NoReplica) => Err(self.not_leader()),
-            Err(refusal) => Err(JoinRejection::Unavailable(format!("{refusal:?}"))),
+            Err(Rejection::NotLeader(_) | Rejection::NoReplica) => Err(self.not_leader()),
+            Err(rejection) => Err(JoinRejection::Unavailable(format!("{rejection:?}"))),
         }
     }
 
@@ -167,15 +167,15 @@ impl LocalMetadataService {
     ) -> Result<(), JoinRejection> {
         let Some(old) = self.cache.copy.node_named(&joining.node.name) else { return Ok(()) };
         let local = self.peers.local().store;
-        let answering = match old.store_id == local {
+        let replying = match old.store_id == local {
             true => Some(local),
             false => store_at(&self.peers, &old.address).await,
         };
         let term = self.source.shards.leader(ShardId::SYSTEM).map_or(0, |(_, term, _)| term);
-        let is_here = answering == Some(old.store_id);
+        let is_here = replying == Some(old.store_id);
         let missed = missing.probed(old.store_id, is_here, term, Instant::now());
-        let silent = self.peers.silent_for(old.store_id).min(missed);
-        may_replace(&joining.node.name, old.store_id, answering, silent)
+        let silent = self.peers.unresponsive_for(old.store_id).min(missed);
+        may_replace(&joining.node.name, old.store_id, replying, silent)
     }
 
     /// Waits until the metadata cache includes everything committed before this call.
@@ -183,8 +183,8 @@ impl LocalMetadataService {
         let shards = &self.source.shards;
         match read_index(shards, ShardId::SYSTEM, DECISION_TIMEOUT).await {
             Ok(_) => {}
-            Err(Refusal::NotLeader(_) | Refusal::NoReplica) => return Err(self.not_leader()),
-            Err(refusal) => return Err(JoinRejection::Unavailable(format!("{refusal:?}"))),
+            Err(Rejection::NotLeader(_) | Rejection::NoReplica) => return Err(self.not_leader()),
+            Err(rejection) => return Err(JoinRejection::Unavailable(format!("{rejection:?}"))),
         }
         let tip = self.source.reader.tip(VaultRef::SYSTEM);
         let tip = tip.map_err(|error| JoinRejection::Unavailable(error.to_string()))?.height;
@@ -199,7 +199,7 @@ impl LocalMetadataService {
 }
 
 /// True if the registration would not change the metadata.
-fn is_as_known(known: &NodeEntity, joining: &Founder) -> bool {
+fn is_as_known(known: &NodeEntity, joining: &InitialMember) -> bool {
     known.state != NodeState::Removed
         && known.name == joining.name
         && known.public_key == joining.public_key
@@ -212,10 +212,10 @@ fn is_as_known(known: &NodeEntity, joining: &Founder) -> bool {
 fn may_replace(
     name: &str,
     old: StoreId,
-    answering: Option<StoreId>,
+    replying: Option<StoreId>,
     silent: Duration,
 ) -> Result<(), JoinRejection> {
-    if answering == Some(old) {
+    if replying == Some(old) {
         let detail = format!("node name {name} is in use by store {old}, which is alive");
         return Err(JoinRejection::NameTaken(detail));
     }
@@ -251,15 +251,15 @@ mod tests {
     fn join_is_limited_by_rate_and_cluster_size() {
         assert_eq!(may_add(CLUSTER_NODES_MAX - 1, None), Ok(()));
         assert_eq!(may_add(3, Some(JOIN_INTERVAL)), Ok(()));
-        for refused in [may_add(CLUSTER_NODES_MAX, None), may_add(3, Some(JOIN_INTERVAL / 2))] {
-            assert!(matches!(refused, Err(JoinRejection::Unavailable(_))), "asking again may help");
+        for rejected in [may_add(CLUSTER_NODES_MAX, None), may_add(3, Some(JOIN_INTERVAL / 2))] {
+            assert!(matches!(rejected, Err(JoinRejection::Unavailable(_))), "asking again may help");
         }
     }
 
     #[test]
     fn name_is_reassigned_only_after_old_store_is_unresponsive() {
         let (old, other) = (StoreId([1; 16]), StoreId([2; 16]));
-        let may = |answering, silent| may_replace("c", old, answering, silent);
+        let may = |replying, silent| may_replace("c", old, replying, silent);
         let needed = gone_after();
         let almost = needed - Duration::from_millis(1);
         assert_eq!(may(None, needed), Ok(()));

@@ -15,7 +15,7 @@ use crate::membership::{GenesisResolver, Membership, PeerRegistry, PeerResolver}
 /// Adds what was learned since: new addresses of members, and nodes that so far only other members know.
 pub struct MetadataResolver {
     cache: Arc<MetadataCache>,
-    founders: GenesisResolver,
+    initial_members: GenesisResolver,
     registry: Arc<PeerRegistry>,
 }
 
@@ -24,10 +24,10 @@ impl MetadataResolver {
     /// entries.
     pub fn new(
         cache: Arc<MetadataCache>,
-        founders: GenesisResolver,
+        initial_members: GenesisResolver,
         registry: Arc<PeerRegistry>,
     ) -> MetadataResolver {
-        MetadataResolver { cache, founders, registry }
+        MetadataResolver { cache, initial_members, registry }
     }
 
     /// The node's metadata, from the cache or from members that learned of the node first.
@@ -42,7 +42,7 @@ impl PeerResolver for MetadataResolver {
         let known = match self.entity(node) {
             Some(entity) if entity.state == NodeState::Removed => return None,
             Some(entity) => Some(entity.address.clone()),
-            None => self.founders.address(node),
+            None => self.initial_members.address(node),
         };
         known.map(|known| self.registry.new_address(node).unwrap_or(known))
     }
@@ -50,7 +50,7 @@ impl PeerResolver for MetadataResolver {
     fn membership(&self, node: NodeId) -> Membership {
         let entity = self.entity(node);
         // A node's store and key never change, so for initial members the genesis overrides the cache.
-        let store = match (self.founders.membership(node), &entity) {
+        let store = match (self.initial_members.membership(node), &entity) {
             (Membership::Member(store), _) => store,
             (_, Some(entity)) => entity.store_id,
             (_, None) => return Membership::Unknown,
@@ -62,8 +62,8 @@ impl PeerResolver for MetadataResolver {
     }
 
     fn public_key(&self, node: NodeId) -> Option<[u8; 32]> {
-        let founder = self.founders.public_key(node);
-        founder.or_else(|| self.entity(node).map(|entity| entity.public_key))
+        let initial_member = self.initial_members.public_key(node);
+        initial_member.or_else(|| self.entity(node).map(|entity| entity.public_key))
     }
 }
 
@@ -75,26 +75,26 @@ mod tests {
 
     use super::*;
     use crate::cluster::test_entities::node_entity;
-    use crate::membership::{Founder, GenesisPromise};
+    use crate::membership::{InitialMember, GenesisPromise};
 
     #[test]
     fn metadata_cannot_override_key_of_initial_member() {
-        let founder = Founder {
+        let initial_member = InitialMember {
             name: "a".to_owned(),
             store: StoreId([1; 16]),
             public_key: [1; 32],
             address: "a:1".to_owned(),
             zone: String::new(),
         };
-        let genesis = GenesisPromise::new(ClusterId([1; 16]), "d".to_owned(), 1, vec![founder])
+        let genesis = GenesisPromise::new(ClusterId([1; 16]), "d".to_owned(), 1, vec![initial_member])
             .expect("valid");
         let cache = Arc::new(MetadataCache::new(false));
         let resolver =
             MetadataResolver::new(cache.clone(), GenesisResolver::new(&genesis), Arc::default());
         let identity =
             |node| (resolver.membership(NodeId(node)), resolver.public_key(NodeId(node)));
-        let founder = (Membership::Member(StoreId([1; 16])), Some([1; 32]));
-        assert_eq!((identity(1), identity(2)), (founder, (Membership::Unknown, None)));
+        let initial_member = (Membership::Member(StoreId([1; 16])), Some([1; 32]));
+        assert_eq!((identity(1), identity(2)), (initial_member, (Membership::Unknown, None)));
         let entity = |node: u64, state| {
             let entity = NodeEntity { id: NodeId(node), state, ..node_entity(9) };
             EntityChange { key: node_key(entity.id), value: Some(entity.encode()) }
@@ -102,7 +102,7 @@ mod tests {
         let nodes = [entity(1, NodeState::Active), entity(2, NodeState::Active)];
         cache.take_all(1, &nodes).expect("valid");
         let other = (Membership::Member(StoreId([9; 16])), Some([9; 32]));
-        assert_eq!((identity(1), identity(2)), (founder, other));
+        assert_eq!((identity(1), identity(2)), (initial_member, other));
         assert_eq!(resolver.address(NodeId(1)).as_deref(), Some("n9:1"), "nodes may move");
         cache.take_all(2, &[entity(1, NodeState::Removed)]).expect("valid");
         assert_eq!(resolver.membership(NodeId(1)), Membership::Removed(StoreId([1; 16])));

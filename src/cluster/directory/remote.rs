@@ -35,7 +35,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of peers that are queried in addition to the cached replicas of `_system`.
 const OTHERS_REQUESTED_MAX: usize = 8;
 /// Number of peers that must lack a revision before it counts as forged. A single one may be partitioned or dishonest.
-const LACKING_MIN: usize = 2;
+const LAGGING_MIN: usize = 2;
 /// Maximum size of one revision in bytes. A peer that sends more is dropped.
 const REVISION_BYTES_MAX: usize = 1 << 30;
 
@@ -53,8 +53,8 @@ type Revisions = (u64, u64);
 
 /// Compares the cache's revisions with those of other peers.
 fn compare(copy: Revisions, others: &[(String, Revisions)]) -> Option<Finding> {
-    let lacking = others.iter().filter(|(_, (_, last))| *last < copy.0).count();
-    if lacking >= LACKING_MIN {
+    let lagging = others.iter().filter(|(_, (_, last))| *last < copy.0).count();
+    if lagging >= LAGGING_MIN {
         return Some(Finding::MadeUp);
     }
     let newer = others.iter().find(|(_, (first, _))| *first > copy.1);
@@ -99,7 +99,7 @@ pub(super) async fn follow_remote(
                     false => earlier.remove(&address),
                 };
                 // As with revisions, a single peer may be partitioned or dishonest.
-                if earlier.len() >= LACKING_MIN {
+                if earlier.len() >= LAGGING_MIN {
                     warn!(?sender, "several peers have an earlier log epoch of _system; reloading metadata from them");
                     cache.copy.retract();
                     earlier.clear();
@@ -136,18 +136,18 @@ async fn doubt(
         sleep(COMPARISON_INTERVAL).await;
         let system = cache.copy.shard(ShardId::SYSTEM);
         let replicas = system.iter().flat_map(|system| &system.replicas);
-        let mut asked: BTreeSet<String> =
+        let mut requested: BTreeSet<String> =
             replicas.filter_map(|replica| cache.address(replica.node)).collect();
         // Forged metadata may list forged nodes, so also query the addresses that were known at startup.
         let mut others = first_addresses.to_vec();
         others.shuffle(&mut rand::rng());
-        asked.extend(others.into_iter().take(OTHERS_REQUESTED_MAX));
-        asked.retain(|address| !distrusted.contains(address));
+        requested.extend(others.into_iter().take(OTHERS_REQUESTED_MAX));
+        requested.retain(|address| !distrusted.contains(address));
         let before = cache.copy.revision();
-        let first = revisions(asked, &cache.pass).await;
+        let first = revisions(requested, &cache.pass).await;
         sleep(LAG_TIME_MAX).await;
-        let asked = first.iter().map(|(address, _)| address.clone()).collect();
-        let last = revisions(asked, &cache.pass).await;
+        let requested = first.iter().map(|(address, _)| address.clone()).collect();
+        let last = revisions(requested, &cache.pass).await;
         let last = last.into_iter().filter_map(|(address, last)| {
             let first = first.iter().find(|(other, _)| *other == address)?.1;
             Some((address, (first, last)))
@@ -160,13 +160,13 @@ async fn doubt(
 }
 
 /// The revisions of the peers that respond, which are those with a replica of `_system`.
-async fn revisions(asked: BTreeSet<String>, pass: &MemberPass) -> Vec<(String, u64)> {
+async fn revisions(requested: BTreeSet<String>, pass: &MemberPass) -> Vec<(String, u64)> {
     let mut responses = JoinSet::new();
-    for address in asked {
+    for address in requested {
         let pass = pass.clone();
         responses.spawn(async move {
-            let asking = request_vault(&address, VaultRef::SYSTEM, &pass);
-            let response = timeout(RESPONSE_TIMEOUT, asking).await;
+            let requesting = request_vault(&address, VaultRef::SYSTEM, &pass);
+            let response = timeout(RESPONSE_TIMEOUT, requesting).await;
             let (revision, _) = response.ok()?.ok()?;
             Some((address, revision))
         });
@@ -190,7 +190,7 @@ async fn follow_one(
         }
         let have = cache.copy.revision();
         match next_step(have, cache.log_epoch(), number, log_epoch_of(&changes), is_full) {
-            Step::Refuse => return Err(Box::new(EarlierLogEpoch)),
+            Step::Reject => return Err(Box::new(EarlierLogEpoch)),
             Step::Wait => {
                 was_behind = true;
                 continue;
@@ -236,8 +236,8 @@ async fn quorum_is_in_current_epoch(cache: &MetadataCache) -> bool {
     for node in voters.nodes() {
         let (Some(address), pass) = (cache.address(node), cache.pass.clone()) else { continue };
         responses.spawn(async move {
-            let asking = has_log(&address, from_revision, log_epoch, &pass);
-            (node, matches!(timeout(RESPONSE_TIMEOUT, asking).await, Ok(Ok(true))))
+            let requesting = has_log(&address, from_revision, log_epoch, &pass);
+            (node, matches!(timeout(RESPONSE_TIMEOUT, requesting).await, Ok(Ok(true))))
         });
     }
     quorum_agrees(responses, |nodes| voters.has_majority_in_one(nodes)).await
@@ -270,7 +270,7 @@ enum Step {
     /// revision.
     Begin,
     /// The revision is from an earlier log epoch.
-    Refuse,
+    Reject,
 }
 
 /// Compares an offered revision with the cache's, each with its log epoch if known. Quorum recovery starts a new log
@@ -281,7 +281,7 @@ fn next_step(have: u64, own: u64, number: u64, log: Option<u64>, is_full: bool) 
     match log.cmp(&own) {
         Ordering::Greater if is_full => Step::Begin,
         Ordering::Greater => Step::RequestFull,
-        Ordering::Less => Step::Refuse,
+        Ordering::Less => Step::Reject,
         _ if number < have || number == have && !is_full => Step::Wait,
         _ => Step::Take,
     }
@@ -343,7 +343,7 @@ mod tests {
     use super::super::deltas;
     use super::*;
     use crate::cluster::test_entities::{node_entity, trust_bundle};
-    use crate::transport::test_nodes::{PATIENCE, TestNode, pair};
+    use crate::transport::test_nodes::{WAIT_TIMEOUT, TestNode, pair};
 
     #[test]
     fn later_log_epoch_replaces_cache_even_at_lower_revision() {
@@ -351,7 +351,7 @@ mod tests {
         assert_eq!(step(97, Some(9), false), Step::RequestFull);
         assert_eq!(step(97, Some(9), true), Step::Begin);
         assert_eq!(step(103, Some(9), true), Step::Begin);
-        assert_eq!(step(101, Some(3), true), Step::Refuse);
+        assert_eq!(step(101, Some(3), true), Step::Reject);
         assert_eq!(next_step(0, 7, 97, Some(3), true), Step::Take, "the copy was retracted");
         // Within one log epoch, the higher revision wins.
         for log in [None, Some(7)] {
@@ -377,7 +377,7 @@ mod tests {
     /// A cache at revision 5 in log epoch 7, in which node 2 is the only voter of `_system`.
     fn copy(voter: &TestNode) -> MetadataCache {
         let node = NodeEntity { address: voter.address.clone(), ..node_entity(2) };
-        let replica = ShardReplica::founding(node.id, ReplicaId(2));
+        let replica = ShardReplica::bootstrapping(node.id, ReplicaId(2));
         let shard = ShardEntity { id: ShardId::SYSTEM, epoch: 1, replicas: vec![replica] };
         let cache = MetadataCache::new(false);
         let entities = [
@@ -393,7 +393,7 @@ mod tests {
     async fn follow(cache: &MetadataCache, node: &TestNode) -> Result<(), String> {
         let mut sender = None;
         let following = follow_one(cache, &node.address, &mut sender);
-        let followed = timeout(PATIENCE, following).await.expect("it is not asked for ever");
+        let followed = timeout(WAIT_TIMEOUT, following).await.expect("it is not asked for ever");
         followed.map_err(|error| error.to_string())
     }
 
@@ -402,8 +402,8 @@ mod tests {
         let (liar, voter) = pair().await;
         let cache = copy(&voter);
         liar.directory.tell(deltas(6, vec![bundle(2, 9)], false));
-        let said = follow(&cache, &liar).await.unwrap_err();
-        assert!(said.contains("sent a delta"), "{said}");
+        let output = follow(&cache, &liar).await.unwrap_err();
+        assert!(output.contains("sent a delta"), "{output}");
         assert_eq!(cache.copy.revision(), 5);
     }
 
@@ -413,8 +413,8 @@ mod tests {
         let cache = copy(&voter);
         other.directory.tell(deltas(3, vec![bundle(2, 9)], true));
         voter.directory.tell(deltas(5, Vec::new(), false));
-        let said = follow(&cache, &other).await.unwrap_err();
-        assert!(said.contains("still in the current log epoch"), "{said}");
+        let output = follow(&cache, &other).await.unwrap_err();
+        assert!(output.contains("still in the current log epoch"), "{output}");
         assert_eq!((cache.copy.revision(), cache.log_epoch()), (5, 7));
         voter.directory.tell(deltas(3, vec![bundle(2, 9)], true));
         assert_eq!(follow(&cache, &other).await, Ok(()));

@@ -53,8 +53,8 @@ pub(super) async fn left_behind(cache: &MetadataCache, local: &LocalSource) {
             continue;
         }
         for node in cache.members() {
-            let asking = has_left(&node.address, cache.known(), status.replica_id, &cache.pass);
-            if let Ok(Ok(true)) = timeout(RESPONSE_TIMEOUT, asking).await {
+            let requesting = has_left(&node.address, cache.known(), status.replica_id, &cache.pass);
+            if let Ok(Ok(true)) = timeout(RESPONSE_TIMEOUT, requesting).await {
                 info!(
                     node = node.id.0,
                     "local _system replica was removed; following metadata from peers"

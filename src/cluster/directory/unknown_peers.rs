@@ -38,7 +38,7 @@ pub async fn resolve_unknown_peers(
             let mut addresses: Vec<String> = known.chain(first_addresses.clone()).collect();
             addresses.shuffle(&mut rand::rng());
             for address in addresses.iter().take(REQUESTED_MAX) {
-                match timeout(RESPONSE_TIMEOUT, ask(address, node, &cache.pass)).await {
+                match timeout(RESPONSE_TIMEOUT, query(address, node, &cache.pass)).await {
                     Ok(Ok(Some(entity))) => {
                         info!(node = node.0, address = entity.address, "discovered new node");
                         registry.learn(entity);
@@ -55,7 +55,7 @@ pub async fn resolve_unknown_peers(
     }
 }
 
-async fn ask(
+async fn query(
     address: &str,
     node: NodeId,
     pass: &MemberPass,

@@ -52,7 +52,7 @@ mod tests {
     #[test]
     fn preference_reaches_successor_before_current_leader() {
         let shard = ShardId(3);
-        let replica = |node: u64| ShardReplica::founding(NodeId(node), ReplicaId(1000 + node));
+        let replica = |node: u64| ShardReplica::bootstrapping(NodeId(node), ReplicaId(1000 + node));
         let replicas = vec![replica(1), replica(2)];
         let shards = [Arc::new(ShardEntity { id: shard, epoch: 1, replicas })];
         let voter = |node: u64| Voter { node: NodeId(node), replica_id: ReplicaId(1000 + node) };

@@ -22,7 +22,7 @@ use tracing::debug;
 
 use super::clock::PlannerClock;
 use super::shard_loads::ShardLoads;
-use super::stuck_replicas::{LackingReplica, StuckReplicas, is_lacking};
+use super::stuck_replicas::{LaggingReplica, StuckReplicas, is_lagging};
 use super::{ClusterPlanner, SHARDS_REPORTED_MAX};
 use crate::cluster::majority::VoterSets;
 use crate::cluster::{ClusterAccess, feature_level};
@@ -136,20 +136,20 @@ impl Reporter {
         });
         let followed = followed.take(SHARDS_REPORTED_MAX).collect();
         let directory = &self.access.directory.copy;
-        let lacking = statuses.iter().filter(|status| is_lacking(status)).filter_map(|status| {
+        let lagging = statuses.iter().filter(|status| is_lagging(status)).filter_map(|status| {
             let entity = directory.shard(status.shard)?;
             let replica_id = entity.replica_on(self.access.identity.node)?.replica_id;
-            Some(LackingReplica { shard: status.shard, replica_id, applied: status.applied })
+            Some(LaggingReplica { shard: status.shard, replica_id, applied: status.applied })
         });
-        let lacking: Vec<LackingReplica> = lacking.take(SHARDS_REPORTED_MAX).collect();
-        let stuck = stuck.update(now, &lacking, shards.metrics().snapshot_bytes_in);
+        let lagging: Vec<LaggingReplica> = lagging.take(SHARDS_REPORTED_MAX).collect();
+        let stuck = stuck.update(now, &lagging, shards.metrics().snapshot_bytes_in);
         let space = self.store.disk_space().unwrap_or_default();
         let DiskSpace { total_bytes, free_bytes } = space;
         ReportRequest {
             disk_used_bytes: total_bytes.saturating_sub(free_bytes),
             disk_free_bytes: free_bytes,
             is_stopping: self.is_stopping.load(Ordering::Relaxed),
-            asks_to_leave: self.may_leave.receiver_count() > 0,
+            wants_to_exit: self.may_leave.receiver_count() > 0,
             feature_level: feature_level::known().into(),
             led,
             stuck: stuck.iter().map(wire_stuck).collect(),
@@ -169,10 +169,10 @@ impl Reporter {
         let (own, request) = (self.access.identity.node, Arc::new(request));
         let system = self.access.directory.copy.shard(ShardId::SYSTEM)?;
         let voters = VoterSets::of(&system);
-        let mut asked = JoinSet::new();
+        let mut requested = JoinSet::new();
         for node in voters.nodes() {
             let (reporter, request) = (self.clone(), request.clone());
-            asked.spawn(async move {
+            requested.spawn(async move {
                 let response = match node == own {
                     true => Some(reporter.planner.take(own, &request)),
                     false => reporter.send_to(node, &request).await,
@@ -181,7 +181,7 @@ impl Reporter {
             });
         }
         let mut responses = BTreeMap::new();
-        while let Some(response) = asked.join_next().await {
+        while let Some(response) = requested.join_next().await {
             responses.extend(response.ok());
             let has_quorum =
                 responses.values().any(|one| is_followed(NodeId(one.leader), &responses, &voters));
@@ -268,7 +268,7 @@ mod tests {
                 .iter()
                 .map(|&(node, is_taken, leader)| (NodeId(node), response(is_taken, leader)));
             let voters =
-                (1..=voters).map(|node| ShardReplica::founding(NodeId(node), ReplicaId(node)));
+                (1..=voters).map(|node| ShardReplica::bootstrapping(NodeId(node), ReplicaId(node)));
             let system = ShardEntity { id: ShardId::SYSTEM, epoch: 1, replicas: voters.collect() };
             find_leader(&responses.collect(), &VoterSets::of(&system)).map(|node| node.0)
         };

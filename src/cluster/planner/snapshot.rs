@@ -42,7 +42,7 @@ pub struct ClusterSnapshot {
     /// Number of removed replicas that are not destroyed yet, by node.
     pub leftovers: BTreeMap<NodeId, usize>,
     /// Reasons why the last plan could not make needed replica changes.
-    pub obstacles: Vec<PlanBlocker>,
+    pub blockers: Vec<PlanBlocker>,
 }
 
 impl ClusterPlanner {
@@ -82,7 +82,7 @@ impl ClusterPlanner {
                     Arc::make_mut(node).state = NodeState::Draining;
                 }
             }
-            let (reports, obstacles) = (term.reports.clone(), term.plan.obstacles.clone());
+            let (reports, blockers) = (term.reports.clone(), term.plan.blockers.clone());
             let led_for = now.saturating_sub(term.began_at);
             ClusterSnapshot {
                 now,
@@ -94,7 +94,7 @@ impl ClusterPlanner {
                 neighbors,
                 decommissioned,
                 leftovers,
-                obstacles,
+                blockers,
             }
         })
     }
@@ -181,7 +181,7 @@ mod tests {
             };
             reports.receive(now, report);
         }
-        let replica = ShardReplica::founding(NodeId(1), ReplicaId(1001));
+        let replica = ShardReplica::bootstrapping(NodeId(1), ReplicaId(1001));
         let shard = ShardEntity { id: ShardId(1), epoch: 1, replicas: vec![replica] };
         let settings = PlannerSettings {
             replication_factor: 3,
@@ -201,7 +201,7 @@ mod tests {
             neighbors: BTreeMap::new(),
             decommissioned: BTreeSet::from([1, 2, 3, 4].map(NodeId)),
             leftovers: BTreeMap::from([(NodeId(3), 1), (NodeId(4), 1)]),
-            obstacles: Vec::new(),
+            blockers: Vec::new(),
         }
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use ledger_proof::system_entity::VaultState;
 use ledger_router::VaultLookup;
 use ledger_router::planner::ShardLoad;
-use ledger_shard::system::hand_over::HAND_OVER_VAULTS_MAX;
+use ledger_shard::system::vault_move::VAULTS_PER_MOVE_MAX;
 use ledger_shard::system::{BeginVaultMove, CreateSibling};
 use ledger_shard::{SystemCommand, SystemResult};
 use ledger_types::{ShardId, ShardWrites, VaultRef, choose_share};
@@ -33,7 +33,7 @@ pub(super) async fn split(access: ClusterAccess, hot: ShardLoad) {
     info!(shard, writes, "splitting hot shard");
     match move_half_of_load(&access, hot).await {
         Ok((target, vaults)) => info!(shard, to = target.0, vaults, "split hot shard"),
-        Err(obstacle) => warn!(shard, obstacle, "failed to split hot shard completely"),
+        Err(blocker) => warn!(shard, blocker, "failed to split hot shard completely"),
     }
 }
 
@@ -57,10 +57,10 @@ async fn move_half_of_load(
     let command = SystemCommand::CreateSibling(CreateSibling { shard: source });
     let target = match propose_system(&access.shards, &command).await {
         Ok(SystemResult::SiblingReady { shard, .. }) => shard,
-        Ok(SystemResult::Refused(refusal)) => return Err(refusal.to_string()),
+        Ok(SystemResult::Rejected(rejection)) => return Err(rejection.to_string()),
         other => return Err(format!("failed to create the new shard: {other:?}")),
     };
-    for vaults in chosen.chunks(HAND_OVER_VAULTS_MAX) {
+    for vaults in chosen.chunks(VAULTS_PER_MOVE_MAX) {
         move_vault_batch(access, vaults, source, target).await?;
     }
     Ok((target, chosen.len()))
@@ -90,7 +90,7 @@ async fn move_vault_batch(
         let known = access.directory.copy.vault(*vault);
         matches!(known, VaultLookup::Known(entity) if entity.shard == source)
     };
-    let mut obstacle = String::new();
+    let mut blocker = String::new();
     for attempt in 0..ATTEMPTS_MAX {
         if attempt > 0 {
             tokio::time::sleep(ATTEMPT_PAUSE).await;
@@ -102,9 +102,9 @@ async fn move_vault_batch(
         let request = BeginVaultMove { source, target, vaults };
         match move_vaults(access, request, PAUSE_MAX, VAULT_MOVE_TIMEOUT).await {
             Ok(moved) if moved.owner == target => return Ok(()),
-            Ok(_) => obstacle = "a node did not confirm in time".to_owned(),
-            Err(error) => obstacle = error.to_string(),
+            Ok(_) => blocker = "a node did not confirm in time".to_owned(),
+            Err(error) => blocker = error.to_string(),
         }
     }
-    Err(obstacle)
+    Err(blocker)
 }

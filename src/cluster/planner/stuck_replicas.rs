@@ -16,7 +16,7 @@ const REPORTED_AFTER: Duration = Duration::from_secs(60);
 
 /// A replica that is corrupt, needs a snapshot, or lags far behind its leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct LackingReplica {
+pub(super) struct LaggingReplica {
     pub(super) shard: ShardId,
     pub(super) replica_id: ReplicaId,
     /// The replica's applied index.
@@ -24,9 +24,9 @@ pub(super) struct LackingReplica {
 }
 
 /// True if the replica is corrupt, needs a snapshot, or lags far behind its leader.
-pub(super) fn is_lacking(status: &ReplicaStatus) -> bool {
+pub(super) fn is_lagging(status: &ReplicaStatus) -> bool {
     let is_behind = status.behind.is_some_and(|entries| entries > CATCH_UP_ENTRIES_MAX);
-    status.is_damaged || status.needs_snapshot || is_behind
+    status.is_corrupt || status.needs_snapshot || is_behind
 }
 
 /// Tracks how long replicas have made no progress.
@@ -44,18 +44,18 @@ impl StuckReplicas {
     pub(super) fn update(
         &mut self,
         now: Duration,
-        lacking: &[LackingReplica],
+        lagging: &[LaggingReplica],
         snapshot_bytes: u64,
     ) -> Vec<StuckReplica> {
         let before = std::mem::replace(&mut self.snapshot_bytes, snapshot_bytes);
         let is_receiving = before < snapshot_bytes;
-        let since = |one: &LackingReplica| match self.replicas.get(&one.replica_id) {
+        let since = |one: &LaggingReplica| match self.replicas.get(&one.replica_id) {
             Some((applied, since)) if *applied == one.applied && !is_receiving => *since,
             _ => now,
         };
         self.replicas =
-            lacking.iter().map(|one| (one.replica_id, (one.applied, since(one)))).collect();
-        let stuck = lacking.iter().map(|one| {
+            lagging.iter().map(|one| (one.replica_id, (one.applied, since(one)))).collect();
+        let stuck = lagging.iter().map(|one| {
             let duration = now.saturating_sub(self.replicas[&one.replica_id].1);
             StuckReplica { shard: one.shard, replica_id: one.replica_id, duration }
         });
@@ -71,13 +71,13 @@ mod tests {
     fn replica_is_stuck_after_a_minute_without_progress() {
         let mut replicas = StuckReplicas::default();
         let mut after = |seconds, applied: Option<u64>, snapshot_bytes| {
-            let one = |applied| LackingReplica {
+            let one = |applied| LaggingReplica {
                 shard: ShardId(3),
                 replica_id: ReplicaId(1003),
                 applied,
             };
-            let lacking: Vec<LackingReplica> = applied.map(one).into_iter().collect();
-            let stuck = replicas.update(Duration::from_secs(seconds), &lacking, snapshot_bytes);
+            let lagging: Vec<LaggingReplica> = applied.map(one).into_iter().collect();
+            let stuck = replicas.update(Duration::from_secs(seconds), &lagging, snapshot_bytes);
             stuck.first().map(|one| one.duration.as_secs())
         };
         assert_eq!(after(10, Some(7), 0), None);

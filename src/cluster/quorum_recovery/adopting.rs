@@ -20,13 +20,13 @@ use crate::cluster::vault_move::catch_up;
 use crate::shards::propose_own;
 
 /// Number of vaults that are processed concurrently.
-const VAULTS_AT_ONCE: usize = 256;
+const VAULTS_PER_BATCH: usize = 256;
 
 /// The result of processing the missed adoptions.
 #[derive(Default)]
 pub(super) struct Adoptions {
     /// Vaults that stay closed, because they are corrupt or cannot be adopted for another reason.
-    pub(super) damaged: Vec<VaultRef>,
+    pub(super) corrupt: Vec<VaultRef>,
     /// True if some adoptions must be retried.
     pub(super) is_unfinished: bool,
 }
@@ -36,7 +36,7 @@ pub(super) struct Adoptions {
 enum Adoption {
     /// The shard owns the vault as recorded in `_system`, or the vault belongs to another shard.
     Done,
-    Damaged,
+    Corrupt,
     Later,
 }
 
@@ -60,7 +60,7 @@ pub(super) async fn adopt_missed(
         VaultLookup::NotCached => true,
     });
     let mut found = Adoptions::default();
-    for some in rows.chunks(VAULTS_AT_ONCE) {
+    for some in rows.chunks(VAULTS_PER_BATCH) {
         let mut adoptions = JoinSet::new();
         for (vault, row) in some.iter().cloned() {
             let (access, recovery) = (access.clone(), *recovery);
@@ -69,7 +69,7 @@ pub(super) async fn adopt_missed(
         for (vault, adoption) in adoptions.join_all().await {
             match adoption {
                 Adoption::Done => {}
-                Adoption::Damaged => found.damaged.push(vault),
+                Adoption::Corrupt => found.corrupt.push(vault),
                 Adoption::Later => found.is_unfinished = true,
             }
         }
@@ -97,10 +97,10 @@ async fn adopt(
     if !is_missed(row.as_ref(), &entity, shard) {
         return Adoption::Done;
     }
-    let Some(row) = row.filter(|_| !block_in_place(|| access.reader.is_damaged(shard, vault)))
+    let Some(row) = row.filter(|_| !block_in_place(|| access.reader.is_corrupt(shard, vault)))
     else {
         error!(%vault, "vault is corrupt and stays closed");
-        return Adoption::Damaged;
+        return Adoption::Corrupt;
     };
     // The cached metadata may come from a single peer, so confirm it.
     if !access.confirms(&vault_key(vault), &entity.encode()).await {
@@ -146,7 +146,7 @@ async fn await_release(
         }
     }
     error!(%vault, owner = source.0, "cannot adopt vault whose state contradicts the metadata; it stays closed");
-    Adoption::Damaged
+    Adoption::Corrupt
 }
 
 /// Proposes an earlier release of the vault that the local replica also missed. Its row came from a snapshot of a later
@@ -196,7 +196,7 @@ pub(in crate::cluster) fn is_beyond_repair(
     vault: VaultRef,
 ) -> bool {
     recovery_of(access, shard).is_some()
-        && block_in_place(|| access.reader.is_damaged(shard, vault))
+        && block_in_place(|| access.reader.is_corrupt(shard, vault))
 }
 
 /// The owner epoch of an adoption that the shard can never perform. It counts as done, because nothing else would end

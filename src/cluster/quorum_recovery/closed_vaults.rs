@@ -23,7 +23,7 @@ pub(in crate::cluster) fn reopened_epoch(access: &ClusterAccess, shard: ShardId)
 fn is_reopened(access: &ClusterAccess, recovery: &RecoveryEntity) -> bool {
     access.reader.owned_rows(recovery.shard).is_ok_and(|rows| {
         let mut closed = rows.iter().filter(|(_, row)| is_closed(row.as_ref(), recovery));
-        closed.all(|(vault, _)| access.reader.is_damaged(recovery.shard, *vault))
+        closed.all(|(vault, _)| access.reader.is_corrupt(recovery.shard, *vault))
     })
 }
 

@@ -6,7 +6,7 @@
 use ledger_proof::system_entity::{RecoveryEntity, SystemEntity as _, VaultState};
 use ledger_proto::internal::{DescribedReplica, ProposeOutcome};
 use ledger_router::VaultLookup;
-use ledger_shard::system::hand_over::{HAND_OVER_VAULTS_MAX, VaultMoveEntity};
+use ledger_shard::system::vault_move::{VAULTS_PER_MOVE_MAX, VaultMoveEntity};
 use ledger_shard::system::{REOPENED_VAULTS_MAX, ReopenVaults};
 use ledger_shard::{
     CommandKind, CommandResult, FIRST_OWNER_EPOCH, FinishRestore, SealVault, SnapshotError,
@@ -31,7 +31,7 @@ const WHO: &str = "recover-quorum";
 pub(super) async fn reopen(access: &ClusterAccess, recovery: &RecoveryEntity) {
     let shard = recovery.shard;
     // Check this first, so that the vaults of a move that has ended are among those found below.
-    let is_moving = hands_over(access, shard);
+    let is_moving = moves_vaults(access, shard);
     if let Err(problem) = catch_up(access, shard).await {
         debug!(shard = shard.0, problem, "failed to catch up before reopening vaults; will retry");
         return;
@@ -68,7 +68,7 @@ pub(super) async fn reopen(access: &ClusterAccess, recovery: &RecoveryEntity) {
 }
 
 /// True if the shard is the source or target of a vault move, according to the cached metadata.
-fn hands_over(access: &ClusterAccess, shard: ShardId) -> bool {
+fn moves_vaults(access: &ClusterAccess, shard: ShardId) -> bool {
     let records = access.directory.copy.vault_moves();
     records
         .iter()
@@ -94,7 +94,7 @@ pub(in crate::cluster) async fn is_confirmed(
         owner_epoch: FIRST_OWNER_EPOCH,
         is_deleted: false,
     };
-    for some in vaults.chunks(HAND_OVER_VAULTS_MAX) {
+    for some in vaults.chunks(VAULTS_PER_MOVE_MAX) {
         if !are_taken(access, *shard, &some.iter().map(step).collect::<Vec<VaultStep>>()).await {
             return false;
         }
@@ -123,7 +123,7 @@ impl Found {
             matches!(directory.vault(vault), VaultLookup::Known(entity)
                 if entity.log_epoch >= log_epoch)
         };
-        let Adoptions { damaged, is_unfinished } = adopted;
+        let Adoptions { corrupt, is_unfinished } = adopted;
         let mut found = Found { closed: Vec::new(), unnamed: Vec::new(), is_unfinished };
         for (vault, row) in access.reader.owned_rows(recovery.shard)? {
             match row {
@@ -134,7 +134,7 @@ impl Found {
                 _ => found.unnamed.push(vault),
             }
         }
-        found.unnamed.extend(damaged.into_iter().filter(|vault| !is_named(*vault)));
+        found.unnamed.extend(corrupt.into_iter().filter(|vault| !is_named(*vault)));
         found.unnamed.sort_unstable();
         found.unnamed.dedup();
         Ok(found)
@@ -154,15 +154,15 @@ async fn open(
     vaults: &[(VaultRef, VaultRow)],
 ) -> bool {
     let sound = tokio::task::block_in_place(|| {
-        let is_sound = |(vault, _): &&(VaultRef, VaultRow)| {
-            let is_damaged = access.reader.is_damaged(recovery.shard, *vault);
-            if is_damaged {
+        let is_intact = |(vault, _): &&(VaultRef, VaultRow)| {
+            let is_corrupt = access.reader.is_corrupt(recovery.shard, *vault);
+            if is_corrupt {
                 // A command for it would stop the whole shard.
                 error!(%vault, "vault is corrupt and stays closed");
             }
-            !is_damaged
+            !is_corrupt
         };
-        vaults.iter().filter(is_sound).cloned().collect::<Vec<_>>()
+        vaults.iter().filter(is_intact).cloned().collect::<Vec<_>>()
     });
     let mut proposals = JoinSet::new();
     for (vault, row) in sound {

@@ -147,7 +147,7 @@ pub async fn recover_directory(
     lost: &BTreeSet<NodeId>,
 ) -> Result<(), PlanBlocker> {
     let (shard, own) = (ShardId::SYSTEM, access.identity.node);
-    let refused = PlanBlocker::MajorityAlive { shard };
+    let rejected = PlanBlocker::MajorityAlive { shard };
     if lost.contains(&own) {
         return Err(PlanBlocker::NodeAlive { node: own });
     }
@@ -156,14 +156,14 @@ pub async fn recover_directory(
     };
     if status.conf_state.voters != [status.replica_id.0] {
         if status.leader.is_some() {
-            return Err(refused);
+            return Err(rejected);
         }
         let nodes = status.replicas.iter().map(|one| (one.node, vec![shard])).collect();
         let responses = describe_all(access, nodes).await;
         check_lost(lost, |node| access.directory.is_removed(node), &responses)?;
         for (node, _) in responses.iter().filter(|(_, described)| described.is_none()) {
             let entity = access.directory.copy.node(*node);
-            if entity.is_some_and(|entity| peers.silent_for(entity.store_id) < gone_after()) {
+            if entity.is_some_and(|entity| peers.unresponsive_for(entity.store_id) < gone_after()) {
                 return Err(PlanBlocker::NodeAlive { node: *node });
             }
         }
@@ -174,7 +174,7 @@ pub async fn recover_directory(
         let alive: BTreeSet<NodeId> = survivors.iter().map(|one| one.node).collect();
         let entity = access.directory.copy.shard(shard);
         if entity.as_ref().is_none_or(|entity| VoterSets::of(entity).has_majority(&alive)) {
-            return Err(refused);
+            return Err(rejected);
         }
         // Ties are broken deterministically, or two replicas with the same log would both continue.
         match survivors.iter().max() {
@@ -184,7 +184,7 @@ pub async fn recover_directory(
         }
         // Check again: while the responses were collected, the other voters may have returned and elected a leader.
         if access.shards.status(shard).is_none_or(|status| status.leader.is_some()) {
-            return Err(refused);
+            return Err(rejected);
         }
         let tip = access.reader.tip(VaultRef::SYSTEM).map_or(0, |row| row.log_epoch);
         access.shards.recover_quorum(QuorumRecovery {

@@ -110,7 +110,7 @@ pub(super) fn name_members(access: &ClusterAccess, tasks: &mut KeyedTasks<Subjec
 
 /// True for a running replica that has no members in its state.
 fn is_unaware(status: &ReplicaStatus) -> bool {
-    status.is_damaged && !status.is_hibernated && status.voters.is_empty()
+    status.is_corrupt && !status.is_hibernated && status.voters.is_empty()
 }
 
 /// True if this membership is known to come from `_system`. Metadata from a peer is unverified, and the peer could

@@ -35,7 +35,7 @@ enum Step {
     /// The vault's shard could not apply the step yet.
     Failed,
     /// The step was rejected, for example because the vault is corrupt. Other vaults proceed.
-    Refused,
+    Rejected,
 }
 
 /// Starts a task for every shard with pending vaults, unless one is already running.
@@ -69,7 +69,7 @@ async fn process_pending_vaults(access: ClusterAccess, vaults: Vec<VaultEntity>)
             attempt += 1;
             step = take_step(&access, &entity).await;
         }
-        is_rejected |= step == Step::Refused;
+        is_rejected |= step == Step::Rejected;
     }
     if is_rejected {
         tokio::time::sleep(REJECTED_PAUSE).await;
@@ -105,7 +105,7 @@ async fn take_step(access: &ClusterAccess, entity: &VaultEntity) -> Step {
         ProposeOutcome::NotLeader | ProposeOutcome::Retry => Step::Failed,
         other => {
             warn!(%vault, ?kind, ?other, "shard rejected vault creation or deletion step");
-            if other == ProposeOutcome::Refused { Step::Refused } else { Step::Taken }
+            if other == ProposeOutcome::Rejected { Step::Rejected } else { Step::Taken }
         }
     }
 }

@@ -8,8 +8,8 @@ use ledger_proto::internal::commands_client::CommandsClient;
 use ledger_proto::internal::{
     ConfirmReleaseRequest, ConfirmReleaseResponse, ReleasedVault, ReleasingVault,
 };
-use ledger_shard::system::hand_over::MovingVault;
-use ledger_shard::{Refusal, VaultRow};
+use ledger_shard::system::vault_move::MovingVault;
+use ledger_shard::{Rejection, VaultRow};
 use ledger_types::{NodeId, OwnerEpoch, ShardId, VaultRef};
 use tokio::task::JoinSet;
 use tonic::Request;
@@ -20,28 +20,28 @@ use crate::shards::{persist, read_index};
 /// Delay between retries on a shard that has no leader yet because it was hibernated.
 const LEADER_PAUSE: Duration = Duration::from_millis(5);
 pub(super) const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
-const VAULTS_MAX: usize = ledger_shard::system::hand_over::HAND_OVER_VAULTS_MAX;
+const VAULTS_MAX: usize = ledger_shard::system::vault_move::VAULTS_PER_MOVE_MAX;
 
 /// The kind of confirmation request.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Question<'a> {
+pub(super) enum Probe<'a> {
     /// A dry run: checks that each vault could be confirmed once released. The response lists no vaults.
     Ready(&'a [VaultRef]),
     /// Requests the state in which each vault was released.
     Released(&'a [MovingVault]),
 }
 
-impl Question<'_> {
+impl Probe<'_> {
     fn vaults(self) -> Vec<ReleasingVault> {
-        let asked = |vault: VaultRef, owner_epoch: u64| ReleasingVault {
+        let requested = |vault: VaultRef, owner_epoch: u64| ReleasingVault {
             namespace: vault.namespace.0,
             vault: vault.vault.0,
             owner_epoch,
         };
         match self {
-            Question::Ready(vaults) => vaults.iter().map(|vault| asked(*vault, 0)).collect(),
-            Question::Released(vaults) => {
-                vaults.iter().map(|moving| asked(moving.vault, moving.owner_epoch.0)).collect()
+            Probe::Ready(vaults) => vaults.iter().map(|vault| requested(*vault, 0)).collect(),
+            Probe::Released(vaults) => {
+                vaults.iter().map(|moving| requested(moving.vault, moving.owner_epoch.0)).collect()
             }
         }
     }
@@ -60,7 +60,7 @@ pub(super) async fn confirm_everywhere(
     access: &ClusterAccess,
     source: ShardId,
     target: ShardId,
-    question: Question<'_>,
+    probe: Probe<'_>,
     time_max: Duration,
 ) -> Result<Confirmation, String> {
     let shard = access.directory.copy.shard(source);
@@ -70,14 +70,14 @@ pub(super) async fn confirm_everywhere(
         store_id: access.identity.store.0.to_vec(),
         group: source.0,
         target: target.0,
-        vaults: question.vaults(),
-        is_rehearsal: matches!(question, Question::Ready(_)),
+        vaults: probe.vaults(),
+        is_rehearsal: matches!(probe, Probe::Ready(_)),
     };
     let mut responses = JoinSet::new();
     for replica in &shard.replicas {
         let (access, node, request) = (access.clone(), replica.node, request.clone());
         responses.spawn(async move {
-            let response = tokio::time::timeout(time_max, ask(&access, node, request)).await;
+            let response = tokio::time::timeout(time_max, query(&access, node, request)).await;
             let response = response.unwrap_or_else(|_| Err("request timed out".to_owned()));
             response.map_err(|problem| format!("node {node} did not confirm: {problem}"))
         });
@@ -96,7 +96,7 @@ pub(super) async fn confirm_everywhere(
     agreed.ok_or_else(|| format!("shard {source} has no replicas"))
 }
 
-async fn ask(
+async fn query(
     access: &ClusterAccess,
     node: NodeId,
     request: ConfirmReleaseRequest,
@@ -159,16 +159,16 @@ async fn released_locally(
         tokio::join!(catch_up(access, source), catch_up(access, ShardId(request.target)));
     one.and(other)?;
     let mut released = Vec::with_capacity(request.vaults.len());
-    for asked in &request.vaults {
-        let vault = VaultRef::new(asked.namespace, asked.vault);
+    for requested in &request.vaults {
+        let vault = VaultRef::new(requested.namespace, requested.vault);
         let row = access.reader.tip(vault).map_err(|error| format!("vault {vault}: {error}"))?;
         if request.is_rehearsal {
-            match obstacle(&row, source) {
-                Some(obstacle) => return Err(format!("vault {vault} {obstacle}")),
+            match blocker(&row, source) {
+                Some(blocker) => return Err(format!("vault {vault} {blocker}")),
                 None => continue,
             }
         }
-        let epoch = OwnerEpoch(asked.owner_epoch);
+        let epoch = OwnerEpoch(requested.owner_epoch);
         if !row.is_released || (row.owner, row.owner_epoch) != (source, epoch) {
             return Err(format!("vault {vault} is not released"));
         }
@@ -186,7 +186,7 @@ async fn released_locally(
 }
 
 /// Why the vault cannot be moved in its local state, if it cannot.
-fn obstacle(row: &VaultRow, source: ShardId) -> Option<&'static str> {
+fn blocker(row: &VaultRow, source: ShardId) -> Option<&'static str> {
     // A vault that was released but never adopted may move, because it has no other way to get an owner.
     if row.owner != source {
         return Some("is owned by a different shard");
@@ -211,12 +211,12 @@ pub(in crate::cluster) async fn catch_up(
         let remaining = CONFIRM_TIMEOUT.saturating_sub(started.elapsed());
         match read_index(&access.shards, shard, remaining).await {
             Ok(_) => return Ok(()),
-            Err(Refusal::NotLeader(_) | Refusal::Busy) if !remaining.is_zero() => {
+            Err(Rejection::NotLeader(_) | Rejection::Busy) if !remaining.is_zero() => {
                 tokio::time::sleep(LEADER_PAUSE).await;
             }
-            Err(refusal) => {
+            Err(rejection) => {
                 return Err(format!(
-                    "the replica of shard {shard} failed to catch up: {refusal:?}"
+                    "the replica of shard {shard} failed to catch up: {rejection:?}"
                 ));
             }
         }
@@ -233,14 +233,14 @@ mod tests {
     #[test]
     fn move_is_blocked_by_restore_or_other_owner() {
         let row = vault_row(1, 1);
-        assert_eq!(obstacle(&row, ShardId(1)), None);
-        assert!(obstacle(&row, ShardId(2)).is_some());
+        assert_eq!(blocker(&row, ShardId(1)), None);
+        assert!(blocker(&row, ShardId(2)).is_some());
         let released = VaultRow { is_released: true, ..row.clone() };
-        assert_eq!(obstacle(&released, ShardId(1)), None, "nobody has adopted it");
+        assert_eq!(blocker(&released, ShardId(1)), None, "nobody has adopted it");
         let restoring = VaultRow { status: VaultStatus::Restoring, ..row.clone() };
-        assert_eq!(obstacle(&restoring, ShardId(1)), Some("is being restored"));
+        assert_eq!(blocker(&restoring, ShardId(1)), Some("is being restored"));
         // Deleted vaults move too: otherwise no shard could be emptied.
         let deleted = VaultRow { status: VaultStatus::Deleted, ..row };
-        assert_eq!(obstacle(&deleted, ShardId(1)), None);
+        assert_eq!(blocker(&deleted, ShardId(1)), None);
     }
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use ledger_proof::system_entity::{RecoveryEntity, SystemEntity as _, recovery_key};
 use ledger_proto::internal::{ProposeOutcome, ReleasedVault};
-use ledger_shard::system::hand_over::{MovingVault, VaultMoveDecision, VaultMoveEntity};
+use ledger_shard::system::vault_move::{MovingVault, VaultMoveDecision, VaultMoveEntity};
 use ledger_shard::system::{DecideVaultMove, EndVaultMove};
 use ledger_shard::{
     AdoptVault, Command, CommandKind, QueryError, ReleaseVault, ReleasedTip, StateReader,
@@ -18,8 +18,8 @@ use ledger_types::{Digest, OwnerEpoch, ShardId, VaultRef};
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
-use super::confirm::{CONFIRM_TIMEOUT, Question, confirm_everywhere};
-use super::{damaged, leads_system, recorded_of};
+use super::confirm::{CONFIRM_TIMEOUT, Probe, confirm_everywhere};
+use super::{corrupt, leads_system, recorded_of};
 use crate::cluster::ClusterAccess;
 use crate::cluster::commands::{propose_anywhere, propose_system};
 use crate::cluster::replica_probe::{VaultStep, are_taken};
@@ -73,8 +73,8 @@ async fn decide(access: &ClusterAccess, record: &VaultMoveEntity) {
     let released = match release(access, record).await {
         Ok(()) => {
             step!("handover::released");
-            let question = Question::Released(&record.vaults);
-            confirm_everywhere(access, source, target, question, CONFIRM_TIMEOUT).await
+            let probe = Probe::Released(&record.vaults);
+            confirm_everywhere(access, source, target, probe, CONFIRM_TIMEOUT).await
         }
         Err(problem) => Err(problem),
     };
@@ -172,7 +172,7 @@ fn command(vault: VaultRef, owner_epoch: OwnerEpoch, kind: CommandKind, body: &[
 /// The new log epoch of a shard in quorum recovery, which adopts vaults in the closed state; 0 for any other shard.
 fn recovered_epoch(reader: &StateReader, shard: ShardId) -> Result<u64, QueryError> {
     let Some(item) = reader.entity(VaultRef::SYSTEM, &recovery_key(shard))? else { return Ok(0) };
-    RecoveryEntity::decode(&item.value).map(|recovery| recovery.log_epoch).map_err(damaged)
+    RecoveryEntity::decode(&item.value).map(|recovery| recovery.log_epoch).map_err(corrupt)
 }
 
 /// Proposes a command with exponential backoff, rebuilding it for each attempt. Stops when it is applied or permanently
@@ -192,7 +192,7 @@ async fn repeat(
         };
         let is_final = matches!(
             outcome,
-            ProposeOutcome::Applied | ProposeOutcome::WrongShard | ProposeOutcome::Refused
+            ProposeOutcome::Applied | ProposeOutcome::WrongShard | ProposeOutcome::Rejected
         );
         let is_late = give_up_at.is_some_and(|at| Instant::now() >= at);
         if is_final || is_late || !leads_system(&access) {
@@ -206,12 +206,12 @@ async fn repeat(
 /// Proposes a metadata command. Returns false on failure; the record then shows what is left to do.
 async fn system(access: &ClusterAccess, command: SystemCommand) -> bool {
     match propose_system(&access.shards, &command).await {
-        Ok(SystemResult::Refused(refusal)) => {
-            warn!(%refusal, "vault move step was rejected by _system");
+        Ok(SystemResult::Rejected(rejection)) => {
+            warn!(%rejection, "vault move step was rejected by _system");
         }
         Ok(_) => return true,
-        Err(refusal) => {
-            info!(?refusal, "failed to propose vault move step; will retry");
+        Err(rejection) => {
+            info!(?rejection, "failed to propose vault move step; will retry");
         }
     }
     tokio::time::sleep(PAUSE_MAX).await;

@@ -9,12 +9,12 @@ use ledger_proof::ReadFault;
 use ledger_router::VaultLookup;
 use ledger_shard::system::{BeginVaultMove, EntityView, plan};
 use ledger_shard::{
-    QueryError, Refusal, StateReader, SystemCommand, SystemRejection, SystemResult,
+    QueryError, Rejection, StateReader, SystemCommand, SystemRejection, SystemResult,
 };
 use ledger_types::{OwnerEpoch, ShardId, VaultRef};
 use thiserror::Error;
 
-use super::confirm::{CONFIRM_TIMEOUT, Question, confirm_everywhere};
+use super::confirm::{CONFIRM_TIMEOUT, Probe, confirm_everywhere};
 use super::{entities, recorded_of};
 use crate::cluster::ClusterAccess;
 use crate::cluster::commands::propose_system;
@@ -46,9 +46,9 @@ pub enum MoveError {
     Slow { expected_ms: u128, max_ms: u128 },
     /// `_system` rejected the move.
     #[error("{0}")]
-    Refused(SystemRejection),
+    Rejected(SystemRejection),
     #[error("failed to update the metadata: {0:?}")]
-    Directory(Refusal),
+    Directory(Rejection),
     #[error("the vault move is still in progress; its outcome is not known yet")]
     Unfinished,
     /// The metadata cannot be read.
@@ -106,7 +106,7 @@ pub(in crate::cluster) fn check_accepted(
     let planned = plan(&body, 0, &StoredEntities(&access.reader));
     let planned = planned.map_err(|fault| MoveError::NotReady(fault.to_string()))?;
     match planned.result {
-        SystemResult::Refused(refusal) => Err(MoveError::Refused(refusal)),
+        SystemResult::Rejected(rejection) => Err(MoveError::Rejected(rejection)),
         _ => Ok(()),
     }
 }
@@ -120,10 +120,10 @@ pub(in crate::cluster) async fn measure_pause(
     vaults: &[VaultRef],
     pause_max: Duration,
 ) -> Result<(Duration, u64), MoveError> {
-    let (started, question) = (Instant::now(), Question::Ready(vaults));
+    let (started, probe) = (Instant::now(), Probe::Ready(vaults));
     // The first response may have to wait for an election.
     while let Err(problem) =
-        confirm_everywhere(access, source, target, question, CONFIRM_TIMEOUT).await
+        confirm_everywhere(access, source, target, probe, CONFIRM_TIMEOUT).await
     {
         if started.elapsed() >= WAKE_TIMEOUT {
             return Err(MoveError::NotReady(problem));
@@ -131,7 +131,7 @@ pub(in crate::cluster) async fn measure_pause(
         tokio::time::sleep(RETRY_PAUSE).await;
     }
     let begun = Instant::now();
-    let confirmed = confirm_everywhere(access, source, target, question, CONFIRM_TIMEOUT).await;
+    let confirmed = confirm_everywhere(access, source, target, probe, CONFIRM_TIMEOUT).await;
     let bytes = confirmed.map_err(MoveError::NotReady)?.bytes;
     let expected = begun.elapsed();
     if expected > pause_max {
@@ -147,8 +147,8 @@ pub(in crate::cluster) async fn adopted_bytes(
     shard: ShardId,
     vaults: &[VaultRef],
 ) -> Option<u64> {
-    let question = Question::Ready(vaults);
-    let adopted = confirm_everywhere(access, shard, shard, question, CONFIRM_TIMEOUT).await;
+    let probe = Probe::Ready(vaults);
+    let adopted = confirm_everywhere(access, shard, shard, probe, CONFIRM_TIMEOUT).await;
     Some(adopted.ok()?.bytes)
 }
 
@@ -165,9 +165,9 @@ pub async fn move_vaults(
     let command = SystemCommand::BeginVaultMove(request);
     let id = match propose_system(&access.shards, &command).await {
         Ok(SystemResult::VaultMoveBegun { id }) => id,
-        Ok(SystemResult::Refused(refusal)) => return Err(MoveError::Refused(refusal)),
+        Ok(SystemResult::Rejected(rejection)) => return Err(MoveError::Rejected(rejection)),
         Ok(_) => return Err(MoveError::Unfinished),
-        Err(refusal) => return Err(MoveError::Directory(refusal)),
+        Err(rejection) => return Err(MoveError::Directory(rejection)),
     };
     let is_recorded = || {
         let record = recorded_of(&access.reader, source);

@@ -28,7 +28,7 @@ impl Survey {
         let unusable =
             |_: ClientError| Failure::Internal("no usable node address for the web page");
         let client = self.client(api).map_err(unusable)?;
-        let health = ClusterHealth::of(&client.ask_nodes(RESPONSE_TIMEOUT).await);
+        let health = ClusterHealth::of(&client.query_nodes(RESPONSE_TIMEOUT).await);
         let mut state = health.to_json();
         let context = api.slot().peek();
         state["node"] = json!(api.node_name());

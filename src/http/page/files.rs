@@ -32,19 +32,19 @@ pub(super) fn routes() -> Router<Page> {
         let tag = HeaderValue::from_str(&tag).expect("hexadecimal digits in quotes");
         router.route(
             path,
-            get(move |asked: HeaderMap| async move { send(&asked, tag, content, bytes) }),
+            get(move |requested: HeaderMap| async move { send(&requested, tag, content, bytes) }),
         )
     })
 }
 
 /// Returns the file, or 304 if the browser's cached copy is current.
 fn send(
-    asked: &HeaderMap,
+    requested: &HeaderMap,
     tag: HeaderValue,
     content: &'static str,
     bytes: &'static [u8],
 ) -> Response {
-    let is_known = asked.get(header::IF_NONE_MATCH) == Some(&tag);
+    let is_known = requested.get(header::IF_NONE_MATCH) == Some(&tag);
     let mut response = match is_known {
         true => StatusCode::NOT_MODIFIED.into_response(),
         false => ([(header::CONTENT_TYPE, content)], bytes).into_response(),

@@ -14,18 +14,18 @@ use crate::listener::connections::{Caller, Side, lone_caller};
 const SOON: Duration = Duration::from_millis(50);
 
 /// A body that sends its chunks and then stalls without ending.
-fn stuck(pieces: Vec<Vec<u8>>) -> Body {
-    let pieces = tokio_stream::iter(pieces).map(Ok::<_, Infallible>);
-    Body::new(axum::body::Body::from_stream(pieces.chain(tokio_stream::pending())))
+fn stuck(fragments: Vec<Vec<u8>>) -> Body {
+    let fragments = tokio_stream::iter(fragments).map(Ok::<_, Infallible>);
+    Body::new(axum::body::Body::from_stream(fragments.chain(tokio_stream::pending())))
 }
 
 fn request(
     caller: &Arc<Caller>,
-    pieces: &[Vec<u8>],
+    fragments: &[Vec<u8>],
     arrival: Arrival,
 ) -> (RequestBody, RequestPermit) {
     let permit = caller.begin(Side::Client).unwrap();
-    (RequestBody::new(stuck(pieces.to_vec()), &permit, arrival), permit)
+    (RequestBody::new(stuck(fragments.to_vec()), &permit, arrival), permit)
 }
 
 async fn next<B>(body: &mut B) -> Option<Result<Frame<Bytes>, Status>>
@@ -52,10 +52,10 @@ fn partial_message_is_tracked_across_any_split() {
     let whole = [message(300), message(0), message(70_000)].concat();
     for step in [1, 2, 3, 7, 304, 305, 306, 5_000, 80_000] {
         let (mut partial, mut messages) = (PartialMessage::default(), 0);
-        for mut piece in whole.chunks(step) {
-            while !piece.is_empty() {
-                let (taken, is_whole) = partial.take(piece);
-                piece.advance(taken);
+        for mut fragment in whole.chunks(step) {
+            while !fragment.is_empty() {
+                let (taken, is_whole) = partial.take(fragment);
+                fragment.advance(taken);
                 messages += usize::from(is_whole);
             }
         }
@@ -84,15 +84,15 @@ async fn stalled_message_times_out_and_releases_memory() {
 #[tokio::test]
 async fn stream_may_idle_between_messages_but_not_within_one() {
     let (caller, held) = lone_caller(64 << 20);
-    let pieces = [message(100_000), message(100_000)[..50_000].to_vec()];
+    let fragments = [message(100_000), message(100_000)[..50_000].to_vec()];
     let (mut body, _place) =
-        request(&caller, &pieces[..1], Arrival::Each { message: SOON, silence: None });
+        request(&caller, &fragments[..1], Arrival::Each { message: SOON, silence: None });
     next(&mut body).await.unwrap().unwrap();
     let silence = tokio::time::timeout(4 * SOON, next(&mut body)).await;
     assert!(silence.is_err(), "there is no idle timeout");
     assert_eq!(held(), REQUEST_BYTES_MIN, "the reader accounts for complete messages");
     let (mut body, _place) =
-        request(&caller, &pieces, Arrival::Each { message: SOON, silence: None });
+        request(&caller, &fragments, Arrival::Each { message: SOON, silence: None });
     next(&mut body).await.unwrap().unwrap();
     next(&mut body).await.unwrap().unwrap();
     let status = next(&mut body).await.unwrap().unwrap_err();
@@ -114,10 +114,10 @@ async fn corrupt_message_between_nodes_is_rejected() {
     let (caller, _held) = lone_caller(64 << 20);
     let whole = with_checksums(&message(300)).unwrap().to_vec();
     let read = async |bytes: &[u8], step: usize| {
-        let pieces: Vec<_> =
-            bytes.chunks(step).map(|piece| Ok::<_, Infallible>(piece.to_vec())).collect();
+        let fragments: Vec<_> =
+            bytes.chunks(step).map(|fragment| Ok::<_, Infallible>(fragment.to_vec())).collect();
         let permit = caller.begin(Side::Client).unwrap();
-        let body = axum::body::Body::from_stream(tokio_stream::iter(pieces));
+        let body = axum::body::Body::from_stream(tokio_stream::iter(fragments));
         let body = RequestBody::new(Body::new(body), &permit, Arrival::Whole(100 * SOON));
         let (mut body, mut handed_on) = (body.with_checksums(), 0);
         while let Some(frame) = next(&mut body).await {
@@ -142,9 +142,9 @@ async fn corrupt_message_between_nodes_is_rejected() {
 #[tokio::test]
 async fn request_body_over_memory_limit_is_rejected_with_reason() {
     let (caller, _held) = lone_caller(4 << 20);
-    let piece = message(8 << 20)[..1 << 20].to_vec();
+    let fragment = message(8 << 20)[..1 << 20].to_vec();
     let arrival = Arrival::Whole(SOON);
-    let (mut body, _place) = request(&caller, &vec![piece; 8], arrival);
+    let (mut body, _place) = request(&caller, &vec![fragment; 8], arrival);
     next(&mut body).await.unwrap().unwrap();
     let status = loop {
         match next(&mut body).await.unwrap() {

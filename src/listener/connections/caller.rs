@@ -123,13 +123,13 @@ impl Caller {
 
     /// Counts a rejection for lack of memory and returns the error.
     pub fn no_memory(&self, side: Side) -> Failure {
-        self.refusals().memory.inc();
+        self.rejections().memory.inc();
         Failure::NoMemory { max: self.budget(side).0 }
     }
 
     /// Counters of rejected requests.
-    pub fn refusals(&self) -> &RejectionMetrics {
-        &self.connections.metrics.refusals
+    pub fn rejections(&self) -> &RejectionMetrics {
+        &self.connections.metrics.rejections
     }
 
     /// Begins a request. `None` if there is no memory for it.
@@ -156,13 +156,13 @@ impl HeldMemory {
     }
 
     /// Counts a rejection for lack of memory and returns the error.
-    pub fn refuse(&self) -> Failure {
+    pub fn reject(&self) -> Failure {
         self.caller.no_memory(self.side)
     }
 
     /// Counters of rejected requests.
-    pub fn refusals(&self) -> &RejectionMetrics {
-        self.caller.refusals()
+    pub fn rejections(&self) -> &RejectionMetrics {
+        self.caller.rejections()
     }
 
     /// True if the connection may hold more.

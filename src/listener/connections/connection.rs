@@ -283,8 +283,8 @@ mod tests {
             pending_handshake: Some(pending_handshake),
             unsent: None,
         };
-        let refused = connection.write_all(b"settings").await.unwrap_err();
-        assert_eq!(refused.kind(), io::ErrorKind::TimedOut);
+        let rejected = connection.write_all(b"settings").await.unwrap_err();
+        assert_eq!(rejected.kind(), io::ErrorKind::TimedOut);
         drop(connection);
         assert_eq!(silent.read(&mut [0; 8]).await.unwrap(), 0, "nothing was sent");
     }

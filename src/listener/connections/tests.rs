@@ -36,7 +36,7 @@ fn full_table_evicts_longest_idle_connection() {
     let permits: Vec<_> =
         joined.iter().map(|(caller, _)| caller.begin(Side::Client).unwrap()).collect();
     assert!(all.join(from("10.0.0.3")).is_none(), "all are busy");
-    assert_eq!((all.metrics.refused.get(), all.metrics.displaced.get()), (1, 1));
+    assert_eq!((all.metrics.rejected.get(), all.metrics.displaced.get()), (1, 1));
     drop((busy, permits));
     // Leaving twice, or after an eviction, must not free another connection's slot.
     for (caller, _) in &joined {

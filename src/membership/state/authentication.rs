@@ -10,7 +10,7 @@
 use std::time::Instant;
 
 use ledger_proto::convert::peers;
-use ledger_proto::internal::{JoinRequest, PeerIdentity, Proof, Refusal, RefusalReason};
+use ledger_proto::internal::{JoinRequest, PeerIdentity, Proof, Rejection, RejectionReason};
 use ledger_types::{NodeId, StoreId};
 
 use super::PeerState;
@@ -63,17 +63,17 @@ impl PeerState {
         identity: Option<&PeerIdentity>,
         side: HandshakeSide<'_>,
         resolver: &dyn PeerResolver,
-    ) -> Result<AuthenticatedPeer, Box<Refusal>> {
+    ) -> Result<AuthenticatedPeer, Box<Rejection>> {
         let Some(identity) = identity else {
             return Err(
-                self.refusal(RefusalReason::Malformed, "the handshake has no peer identity")
+                self.rejection(RejectionReason::Malformed, "the handshake has no peer identity")
             );
         };
         self.check_cluster(identity)?;
         let proof = identity.proof.clone().unwrap_or_default();
         let (purpose, challenge) = match side {
             HandshakeSide::Request => (Purpose::Introduce, &*proof.challenge),
-            HandshakeSide::Response(challenge) => (Purpose::Answer, challenge),
+            HandshakeSide::Response(challenge) => (Purpose::Reply, challenge),
         };
         let statement = Statement::new(purpose, self.local.store, challenge);
         let statement = statement.with_identity(identity, "");
@@ -88,7 +88,7 @@ impl PeerState {
             self.request_lookup(identity, &statement, &proof)?;
         }
         let detail = format!("node {} is not known to this node yet", identity.node_id);
-        Err(self.refusal(RefusalReason::Unspecified, detail))
+        Err(self.rejection(RejectionReason::Unspecified, detail))
     }
 
     /// Authenticates the sender of a join request that names a registered node. `None` if `resolver` does not know the
@@ -97,7 +97,7 @@ impl PeerState {
         &self,
         request: &JoinRequest,
         resolver: &dyn PeerResolver,
-    ) -> Result<Option<AuthenticatedPeer>, Box<Refusal>> {
+    ) -> Result<Option<AuthenticatedPeer>, Box<Rejection>> {
         if resolver.membership(NodeId(request.node_id)) == Membership::Unknown {
             return Ok(None);
         }
@@ -109,11 +109,11 @@ impl PeerState {
     }
 
     /// Checks that the sender uses this node's protocol version and claims to be in its cluster.
-    fn check_cluster(&self, identity: &PeerIdentity) -> Result<(), Box<Refusal>> {
-        let refuse = |reason, detail: &str| Err(self.refusal(reason, detail));
+    fn check_cluster(&self, identity: &PeerIdentity) -> Result<(), Box<Rejection>> {
+        let reject = |reason, detail: &str| Err(self.rejection(reason, detail));
         let BootstrapState::Member(own) = self.standing() else {
-            return refuse(
-                RefusalReason::NotBootstrapped,
+            return reject(
+                RejectionReason::NotBootstrapped,
                 "this node has not joined a cluster yet",
             );
         };
@@ -122,9 +122,9 @@ impl PeerState {
             Ok(Some(cluster)) if cluster == own => Ok(()),
             Ok(_) => {
                 let detail = "cluster ID mismatch";
-                refuse(RefusalReason::OtherCluster, detail)
+                reject(RejectionReason::OtherCluster, detail)
             }
-            Err(error) => refuse(RefusalReason::Malformed, &error.to_string()),
+            Err(error) => reject(RejectionReason::Malformed, &error.to_string()),
         }
     }
 
@@ -133,11 +133,11 @@ impl PeerState {
         &self,
         identity: &PeerIdentity,
         resolver: &dyn PeerResolver,
-    ) -> Result<Option<[u8; 32]>, Box<Refusal>> {
+    ) -> Result<Option<[u8; 32]>, Box<Rejection>> {
         let (node, store) = (NodeId(identity.node_id), self.parse_store(&identity.store_id)?);
         if node == NodeId(0) || store == self.local.store {
             let detail = "the peer has this node's store ID, or no node ID";
-            return Err(self.refusal(RefusalReason::Malformed, detail));
+            return Err(self.rejection(RejectionReason::Malformed, detail));
         }
         match resolver.membership(node) {
             Membership::Unknown => Ok(None),
@@ -146,7 +146,7 @@ impl PeerState {
             }
             Membership::Member(_) | Membership::Removed(_) => {
                 let detail = "store ID does not match the one registered for that node";
-                Err(self.refusal(RefusalReason::UnknownStore, detail))
+                Err(self.rejection(RejectionReason::UnknownStore, detail))
             }
         }
     }
@@ -157,13 +157,13 @@ impl PeerState {
         statement: &Statement,
         proof: &Proof,
         registered_key: &[u8; 32],
-    ) -> Result<AuthenticatedPeer, Box<Refusal>> {
+    ) -> Result<AuthenticatedPeer, Box<Rejection>> {
         if !statement.is_signed(registered_key, &proof.signature) {
             let detail = "the signature does not match the node's registered key";
-            return Err(self.refusal(RefusalReason::Unproved, detail));
+            return Err(self.rejection(RejectionReason::Unproved, detail));
         }
         let Ok(instance) = identity.instance_id.as_slice().try_into() else {
-            return Err(self.refusal(RefusalReason::Malformed, "instance ID must be 16 bytes"));
+            return Err(self.rejection(RejectionReason::Malformed, "instance ID must be 16 bytes"));
         };
         let (store, boots) = (self.parse_store(&identity.store_id)?, identity.boot_counter);
         Ok(AuthenticatedPeer {
@@ -180,7 +180,7 @@ impl PeerState {
         identity: &PeerIdentity,
         statement: &Statement,
         proof: &Proof,
-    ) -> Result<(), Box<Refusal>> {
+    ) -> Result<(), Box<Rejection>> {
         self.check_join_secret(statement, proof)?;
         self.registry.note(NodeId(identity.node_id), Instant::now());
         Ok(())

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ledger_proto::convert::peers;
-use ledger_proto::internal::{PeerIdentity, Proof, Refusal, RefusalReason};
+use ledger_proto::internal::{PeerIdentity, Proof, Rejection, RejectionReason};
 use ledger_types::StoreId;
 
 use super::authentication::{AuthenticatedPeer, HandshakeSide};
@@ -65,25 +65,25 @@ impl PeerState {
         statement: &Statement,
         proof: &Proof,
         public_key: &[u8; 32],
-    ) -> Result<(), Box<Refusal>> {
+    ) -> Result<(), Box<Rejection>> {
         self.check_fresh(proof)?;
         match statement.is_signed(public_key, &proof.signature) {
             true => Ok(()),
             false => {
                 let detail = "the signature does not match the node's public key";
-                Err(self.refusal(RefusalReason::Unproved, detail))
+                Err(self.rejection(RejectionReason::Unproved, detail))
             }
         }
     }
 
     /// Checks that a proof covers a challenge that this process has just issued.
-    pub(crate) fn check_fresh(&self, proof: &Proof) -> Result<(), Box<Refusal>> {
+    pub(crate) fn check_fresh(&self, proof: &Proof) -> Result<(), Box<Rejection>> {
         if self.challenges.is_fresh(&proof.challenge, Instant::now()) {
             return Ok(());
         }
         // A retry can succeed, so this must not be a reason that peers treat as permanent.
         let detail = "the challenge is unknown or has expired";
-        Err(self.refusal(RefusalReason::Unspecified, detail))
+        Err(self.rejection(RejectionReason::Unspecified, detail))
     }
 
     /// Checks that the sender has the join secret, if this node has one.
@@ -91,25 +91,25 @@ impl PeerState {
         &self,
         statement: &Statement,
         proof: &Proof,
-    ) -> Result<(), Box<Refusal>> {
+    ) -> Result<(), Box<Rejection>> {
         if self.local.credentials.has_join_secret(statement, proof) {
             return Ok(());
         }
         let detail = "missing or invalid join secret (LEDGER_JOIN_SECRET_FILE)";
-        Err(self.refusal(RefusalReason::Unproved, detail))
+        Err(self.rejection(RejectionReason::Unproved, detail))
     }
 
     /// Creates a rejection and counts it.
-    pub(crate) fn refusal(&self, reason: RefusalReason, detail: impl Into<String>) -> Box<Refusal> {
-        add(&self.metrics.refusals, 1);
+    pub(crate) fn rejection(&self, reason: RejectionReason, detail: impl Into<String>) -> Box<Rejection> {
+        add(&self.metrics.rejections, 1);
         let inner = self.inner.lock();
         let cluster = inner.membership.as_ref().map(|row| row.genesis.cluster());
-        Box::new(Refusal {
+        Box::new(Rejection {
             reason: reason.into(),
             detail: detail.into(),
             cluster_id: peers::wire_cluster(cluster),
             store_id: self.local.store.0.to_vec(),
-            ..Refusal::default()
+            ..Rejection::default()
         })
     }
 
@@ -118,10 +118,10 @@ impl PeerState {
         &self,
         identity: Option<&PeerIdentity>,
         resolver: &dyn PeerResolver,
-    ) -> Result<AuthenticatedPeer, Box<Refusal>> {
+    ) -> Result<AuthenticatedPeer, Box<Rejection>> {
         let peer = self.authenticate(identity, HandshakeSide::Request, resolver)?;
         self.admit(&peer, resolver)
-            .map_err(|refusal| Box::new(self.sign_rejection(*refusal, &peer)))?;
+            .map_err(|rejection| Box::new(self.sign_rejection(*rejection, &peer)))?;
         Ok(peer)
     }
 
@@ -131,7 +131,7 @@ impl PeerState {
         identity: &PeerIdentity,
         challenge: &[u8],
         resolver: &dyn PeerResolver,
-    ) -> Result<AuthenticatedPeer, Box<Refusal>> {
+    ) -> Result<AuthenticatedPeer, Box<Rejection>> {
         let peer =
             self.authenticate(Some(identity), HandshakeSide::Response(challenge), resolver)?;
         self.admit(&peer, resolver)?;
@@ -144,7 +144,7 @@ impl PeerState {
         &self,
         peer: &AuthenticatedPeer,
         resolver: &dyn PeerResolver,
-    ) -> Result<(), Box<Refusal>> {
+    ) -> Result<(), Box<Rejection>> {
         self.check_not_removed(peer, resolver)?;
         let Speaker { store, boots, instance } = peer.speaker();
         let seen = SeenBoots { boots, instance: Some(instance) };
@@ -156,7 +156,7 @@ impl PeerState {
             Introduction::Copy => return Err(self.copy_rejection(store)),
             Introduction::Wait => {
                 let detail = format!("an earlier process of store {store} is still connected");
-                return Err(self.refusal(RefusalReason::StillAlive, detail));
+                return Err(self.rejection(RejectionReason::StillAlive, detail));
             }
         }
         self.compare_boots(store, seen, self.record_boots(peer))?;
@@ -179,9 +179,9 @@ impl PeerState {
         &self,
         peer: &AuthenticatedPeer,
         resolver: &dyn PeerResolver,
-    ) -> Result<(), Box<Refusal>> {
+    ) -> Result<(), Box<Rejection>> {
         self.check_not_removed(peer, resolver)?;
-        match self.live.lock().hear(peer.speaker(), Instant::now()) {
+        match self.live.lock().receive(peer.speaker(), Instant::now()) {
             true => Ok(()),
             false => Err(self.copy_rejection(peer.store())),
         }
@@ -191,41 +191,41 @@ impl PeerState {
         &self,
         peer: &AuthenticatedPeer,
         resolver: &dyn PeerResolver,
-    ) -> Result<(), Box<Refusal>> {
+    ) -> Result<(), Box<Rejection>> {
         if matches!(resolver.membership(peer.node()), Membership::Removed(_)) {
             let detail = "the node was removed from the cluster";
-            return Err(self.refusal(RefusalReason::Removed, detail));
+            return Err(self.rejection(RejectionReason::Removed, detail));
         }
         Ok(())
     }
 
     /// Time since the last message from a store, or since this node's start if there was none.
-    pub fn silent_for(&self, store: StoreId) -> Duration {
-        self.live.lock().silent_for(store, Instant::now())
+    pub fn unresponsive_for(&self, store: StoreId) -> Duration {
+        self.live.lock().unresponsive_for(store, Instant::now())
     }
 
-    fn copy_rejection(&self, store: StoreId) -> Box<Refusal> {
+    fn copy_rejection(&self, store: StoreId) -> Box<Rejection> {
         let detail = format!("another process is running on store {store} or on a copy of it");
-        self.refusal(RefusalReason::RolledBack, detail)
+        self.rejection(RejectionReason::RolledBack, detail)
     }
 
     /// Checks that both sides speak the same protocol version.
-    pub(crate) fn check_protocol(&self, version: u32) -> Result<(), Box<Refusal>> {
+    pub(crate) fn check_protocol(&self, version: u32) -> Result<(), Box<Rejection>> {
         if version == PROTOCOL_VERSION {
             return Ok(());
         }
         let detail =
             format!("unsupported protocol version {version}; this node speaks {PROTOCOL_VERSION}");
-        Err(self.refusal(RefusalReason::ProtocolVersion, detail))
+        Err(self.rejection(RejectionReason::ProtocolVersion, detail))
     }
 
-    pub(crate) fn parse_store(&self, bytes: &[u8]) -> Result<StoreId, Box<Refusal>> {
+    pub(crate) fn parse_store(&self, bytes: &[u8]) -> Result<StoreId, Box<Rejection>> {
         let read = peers::store("store_id", bytes);
-        read.map_err(|error| self.refusal(RefusalReason::Malformed, error.to_string()))
+        read.map_err(|error| self.rejection(RejectionReason::Malformed, error.to_string()))
     }
 
     /// Checks that a store's boot counter has not decreased, and that no two processes share one. Records nothing.
-    pub(crate) fn check_boots(&self, store: StoreId, seen: SeenBoots) -> Result<(), Box<Refusal>> {
+    pub(crate) fn check_boots(&self, store: StoreId, seen: SeenBoots) -> Result<(), Box<Rejection>> {
         let known = self.highest_boots(&self.inner.lock(), store);
         self.compare_boots(store, seen, known)
     }
@@ -235,13 +235,13 @@ impl PeerState {
         store: StoreId,
         seen: SeenBoots,
         known: Result<SeenBoots, StateError>,
-    ) -> Result<(), Box<Refusal>> {
+    ) -> Result<(), Box<Rejection>> {
         let boots = seen.boots;
         let known = match known {
             Ok(known) => known,
             Err(error) => {
                 let detail = format!("this node's store failed: {error}");
-                return Err(self.refusal(RefusalReason::Unspecified, detail));
+                return Err(self.rejection(RejectionReason::Unspecified, detail));
             }
         };
         let detail = if boots < known.boots {
@@ -255,7 +255,7 @@ impl PeerState {
         } else {
             return Ok(());
         };
-        Err(self.refusal(RefusalReason::RolledBack, detail))
+        Err(self.rejection(RejectionReason::RolledBack, detail))
     }
 
     fn highest_boots(

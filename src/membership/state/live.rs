@@ -58,13 +58,13 @@ pub(crate) enum Introduction {
 /// The stores that have contacted this process.
 pub(crate) struct LiveStores {
     began: Instant,
-    heard: BTreeMap<StoreId, LiveStore>,
+    received: BTreeMap<StoreId, LiveStore>,
 }
 
 impl LiveStores {
     /// Creates an empty table.
     pub(crate) fn new(now: Instant) -> LiveStores {
-        LiveStores { began: now, heard: BTreeMap::new() }
+        LiveStores { began: now, received: BTreeMap::new() }
     }
 
     /// Handles a handshake.
@@ -75,7 +75,7 @@ impl LiveStores {
     /// them is open and active.
     pub(crate) fn introduce(&mut self, speaker: Speaker, now: Instant) -> Introduction {
         let mut streams_open = 0;
-        if let Some(known) = self.heard.get(&speaker.store) {
+        if let Some(known) = self.received.get(&speaker.store) {
             let is_fresh = now.saturating_duration_since(known.at) < SILENCE;
             match speaker.boots.cmp(&known.speaker.boots) {
                 _ if speaker.instance == known.speaker.instance => {
@@ -89,13 +89,13 @@ impl LiveStores {
                 Ordering::Equal | Ordering::Greater => {}
             }
         }
-        self.heard.insert(speaker.store, LiveStore { speaker, at: now, streams_open });
+        self.received.insert(speaker.store, LiveStore { speaker, at: now, streams_open });
         Introduction::Welcome
     }
 
     /// Records that an admitted process has opened a stream.
     pub(crate) fn open(&mut self, speaker: Speaker) {
-        if let Some(known) = self.heard.get_mut(&speaker.store)
+        if let Some(known) = self.received.get_mut(&speaker.store)
             && known.speaker == speaker
         {
             known.streams_open += 1;
@@ -104,7 +104,7 @@ impl LiveStores {
 
     /// Records that a stream of the process has closed.
     pub(crate) fn close(&mut self, speaker: Speaker) {
-        if let Some(known) = self.heard.get_mut(&speaker.store)
+        if let Some(known) = self.received.get_mut(&speaker.store)
             && known.speaker == speaker
         {
             known.streams_open = known.streams_open.saturating_sub(1);
@@ -112,8 +112,8 @@ impl LiveStores {
     }
 
     /// Records a message from an admitted process. Returns false if another process has replaced it.
-    pub(crate) fn hear(&mut self, speaker: Speaker, now: Instant) -> bool {
-        match self.heard.get_mut(&speaker.store) {
+    pub(crate) fn receive(&mut self, speaker: Speaker, now: Instant) -> bool {
+        match self.received.get_mut(&speaker.store) {
             Some(known) if known.speaker == speaker => {
                 known.at = now;
                 true
@@ -123,8 +123,8 @@ impl LiveStores {
     }
 
     /// Time since the last message from a store, or since the start of this process if there was none.
-    pub(crate) fn silent_for(&self, store: StoreId, now: Instant) -> Duration {
-        let last = self.heard.get(&store).map_or(self.began, |heard| heard.at);
+    pub(crate) fn unresponsive_for(&self, store: StoreId, now: Instant) -> Duration {
+        let last = self.received.get(&store).map_or(self.began, |received| received.at);
         now.saturating_duration_since(last)
     }
 }
@@ -147,16 +147,16 @@ mod tests {
         assert_eq!(live.introduce(speaker(3, 1), at(0)), Introduction::Welcome);
         assert_eq!(live.introduce(speaker(3, 1), at(1)), Introduction::Welcome, "on each stream");
         assert_eq!(live.introduce(speaker(3, 2), at(2)), Introduction::Copy);
-        assert!(live.hear(speaker(3, 1), at(9)));
+        assert!(live.receive(speaker(3, 1), at(9)));
         assert_eq!(live.introduce(speaker(3, 2), at(18)), Introduction::Copy, "heard 9 s ago");
-        assert!(!live.hear(speaker(3, 2), at(18)), "a rejected process is not tracked");
+        assert!(!live.receive(speaker(3, 2), at(18)), "a rejected process is not tracked");
         assert_eq!(live.introduce(speaker(3, 2), at(19)), Introduction::Welcome);
         assert_eq!(
             live.introduce(speaker(3, 1), at(20)),
             Introduction::Copy,
             "the other way round"
         );
-        assert!(!live.hear(speaker(3, 1), at(20)));
+        assert!(!live.receive(speaker(3, 1), at(20)));
     }
 
     #[test]
@@ -178,11 +178,11 @@ mod tests {
         assert_eq!(live.introduce(new, at(1)), Introduction::Wait, "the other lane is open");
         live.close(old);
         assert_eq!(live.introduce(new, at(1)), Introduction::Welcome, "an ordinary restart");
-        assert!(!live.hear(old, at(1)));
+        assert!(!live.receive(old, at(1)));
         assert_eq!(live.introduce(old, at(100)), Introduction::Copy, "an earlier start never");
 
         let mut live = with_streams();
-        assert!(live.hear(old, at(8)));
+        assert!(live.receive(old, at(8)));
         assert_eq!(live.introduce(new, at(17)), Introduction::Wait, "it is alive");
         assert_eq!(live.introduce(new, at(18)), Introduction::Welcome, "it lost its power");
         live.open(new);
@@ -195,11 +195,11 @@ mod tests {
         let begin = Instant::now();
         let mut live = LiveStores::new(begin);
         let later = begin + Duration::from_secs(4);
-        assert_eq!(live.silent_for(STORE, later), Duration::from_secs(4));
-        assert!(!live.hear(speaker(3, 1), later), "no handshake yet");
-        assert_eq!(live.silent_for(STORE, later), Duration::from_secs(4));
+        assert_eq!(live.unresponsive_for(STORE, later), Duration::from_secs(4));
+        assert!(!live.receive(speaker(3, 1), later), "no handshake yet");
+        assert_eq!(live.unresponsive_for(STORE, later), Duration::from_secs(4));
         assert_eq!(live.introduce(speaker(3, 1), later), Introduction::Welcome);
-        assert_eq!(live.silent_for(STORE, later), Duration::ZERO);
-        assert_eq!(live.silent_for(STORE, begin), Duration::ZERO, "times out of order do no harm");
+        assert_eq!(live.unresponsive_for(STORE, later), Duration::ZERO);
+        assert_eq!(live.unresponsive_for(STORE, begin), Duration::ZERO, "times out of order do no harm");
     }
 }

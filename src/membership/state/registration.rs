@@ -25,9 +25,9 @@ impl PeerState {
         if let Some(reported) = &inner.registration {
             return reported.is_taken && reported.address == *address && reported.zone == *zone;
         }
-        let founders = inner.membership.iter().flat_map(|row| row.genesis.founders());
-        let mut own = founders.filter(|founder| founder.store == self.local.store);
-        own.any(|founder| founder.address == *address && founder.zone == *zone)
+        let initial_members = inner.membership.iter().flat_map(|row| row.genesis.initial_members());
+        let mut own = initial_members.filter(|initial_member| initial_member.store == self.local.store);
+        own.any(|initial_member| initial_member.address == *address && initial_member.zone == *zone)
     }
 
     /// Records the registration that is about to be sent, or that it was accepted. Both are durable before this

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use ledger_proto::internal::{Refusal, RefusalReason};
+use ledger_proto::internal::{Rejection, RejectionReason};
 use ledger_types::StoreId;
 
 use super::PeerState;
@@ -19,7 +19,7 @@ use crate::membership::record::{ROW_VOTERS, StoreRejection, Voter, encode_voters
 
 /// A voter's latest rejection of this node.
 struct Rejection {
-    reason: RefusalReason,
+    reason: RejectionReason,
     first: Instant,
     last: Instant,
 }
@@ -29,8 +29,8 @@ impl Rejection {
     /// earlier process of this store may still count as alive.
     fn is_final(&self) -> bool {
         match self.reason {
-            RefusalReason::Removed | RefusalReason::RolledBack => true,
-            RefusalReason::StillAlive => {
+            RejectionReason::Removed | RejectionReason::RolledBack => true,
+            RejectionReason::StillAlive => {
                 self.last.duration_since(self.first) >= STILL_ALIVE_TIMEOUT
             }
             _ => false,
@@ -44,11 +44,11 @@ pub(crate) struct Rejections(BTreeMap<StoreId, Rejection>);
 
 impl Rejections {
     /// Records a voter's rejection. Returns true if it is new.
-    fn note(&mut self, voter: StoreId, reason: RefusalReason, now: Instant) -> bool {
+    fn note(&mut self, voter: StoreId, reason: RejectionReason, now: Instant) -> bool {
         let known = self.0.get(&voter);
         let goes_on = known.filter(|known| {
             let is_pause = now.saturating_duration_since(known.last) > STILL_ALIVE_GAP_MAX;
-            known.reason == reason && !(is_pause && reason == RefusalReason::StillAlive)
+            known.reason == reason && !(is_pause && reason == RejectionReason::StillAlive)
         });
         let is_news = goes_on.is_none();
         let first = goes_on.map_or(now, |known| known.first);
@@ -62,8 +62,8 @@ impl Rejections {
 
     /// How many of these voters reject the node permanently.
     fn count(&self, voters: &[Voter]) -> usize {
-        let said = voters.iter().filter_map(|voter| self.0.get(&voter.store));
-        said.filter(|rejection| rejection.is_final()).count()
+        let output = voters.iter().filter_map(|voter| self.0.get(&voter.store));
+        output.filter(|rejection| rejection.is_final()).count()
     }
 }
 
@@ -79,13 +79,13 @@ impl PeerState {
         if !inner.voters.is_empty() {
             return inner.voters.clone();
         }
-        let founders = inner.membership.iter().flat_map(|row| row.genesis.numbered());
-        let voter = |(node, _, founder): (_, _, &ledger_proof::genesis::Founder)| Voter {
+        let initial_members = inner.membership.iter().flat_map(|row| row.genesis.numbered());
+        let voter = |(node, _, initial_member): (_, _, &ledger_proof::genesis::InitialMember)| Voter {
             node,
-            store: founder.store,
-            public_key: founder.public_key,
+            store: initial_member.store,
+            public_key: initial_member.public_key,
         };
-        founders.map(voter).collect()
+        initial_members.map(voter).collect()
     }
 
     /// Saves the voters of `_system`. Call only with what this node's own replica of `_system` holds: a list from
@@ -100,51 +100,51 @@ impl PeerState {
     }
 
     /// The statement that the sender of a rejection signs.
-    fn rejection_statement(refusal: &Refusal, refused: Speaker) -> Statement {
-        Statement::new(Purpose::Refuse, refused.store, &refused.instance)
-            .with(&refusal.cluster_id)
-            .with(&refusal.store_id)
-            .with(&refused.boots.to_be_bytes())
-            .with(&refusal.reason.to_be_bytes())
+    fn rejection_statement(rejection: &Rejection, rejected: Speaker) -> Statement {
+        Statement::new(Purpose::Reject, rejected.store, &rejected.instance)
+            .with(&rejection.cluster_id)
+            .with(&rejection.store_id)
+            .with(&rejected.boots.to_be_bytes())
+            .with(&rejection.reason.to_be_bytes())
     }
 
     /// Signs a rejection of one process. The process must be authenticated: a signature for a claimed identity could be
     /// relayed to the real process and stop it.
-    pub(crate) fn sign_rejection(&self, refusal: Refusal, refused: &AuthenticatedPeer) -> Refusal {
-        self.sign_rejection_of(refusal, refused.speaker())
+    pub(crate) fn sign_rejection(&self, rejection: Rejection, rejected: &AuthenticatedPeer) -> Rejection {
+        self.sign_rejection_of(rejection, rejected.speaker())
     }
 
-    pub(super) fn sign_rejection_of(&self, mut refusal: Refusal, refused: Speaker) -> Refusal {
-        refusal.store_id = self.local.store.0.to_vec();
-        let statement = PeerState::rejection_statement(&refusal, refused);
-        refusal.signature = self.local.credentials.sign(&statement);
-        refusal
+    pub(super) fn sign_rejection_of(&self, mut rejection: Rejection, rejected: Speaker) -> Rejection {
+        rejection.store_id = self.local.store.0.to_vec();
+        let statement = PeerState::rejection_statement(&rejection, rejected);
+        rejection.signature = self.local.credentials.sign(&statement);
+        rejection
     }
 
     /// Handles a rejection by a peer. The node stops permanently once a quorum of `_system` voters reports that its
     /// store was removed, copied or rolled back. Fewer rejections are logged and counted in
     /// `ledger_peer_rejecting_voters`, and the node keeps retrying.
-    pub(crate) fn handle_rejection(&self, refusal: &Refusal) {
+    pub(crate) fn handle_rejection(&self, rejection: &Rejection) {
         let BootstrapState::Member(own) = self.standing() else { return };
         let own_process = self.speaker();
         let voters = self.voters();
         let is_by = |voter: &&Voter| {
-            let statement = PeerState::rejection_statement(refusal, own_process);
-            voter.store.0[..] == refusal.store_id[..]
-                && statement.is_signed(&voter.public_key, &refusal.signature)
+            let statement = PeerState::rejection_statement(rejection, own_process);
+            voter.store.0[..] == rejection.store_id[..]
+                && statement.is_signed(&voter.public_key, &rejection.signature)
         };
-        if refusal.cluster_id != own.0 {
+        if rejection.cluster_id != own.0 {
             return;
         }
         let Some(voter) = voters.iter().find(is_by) else { return };
         let mut rejections = self.rejections.lock();
-        let is_news = rejections.note(voter.store, refusal.reason(), Instant::now());
+        let is_news = rejections.note(voter.store, rejection.reason(), Instant::now());
         let count = rejections.count(&voters);
         drop(rejections);
         self.metrics.set_rejecting_voters(count);
-        let detail = refusal.detail.clone();
+        let detail = rejection.detail.clone();
         if is_majority(count, voters.len()) {
-            let is_removed = refusal.reason() == RefusalReason::Removed;
+            let is_removed = rejection.reason() == RejectionReason::Removed;
             self.leave(StoreRejection { is_removed, detail });
         } else if is_news {
             let (node, of) = (voter.node.0, voters.len());
@@ -197,14 +197,14 @@ mod tests {
     #[test]
     fn rejections_count_each_voter_once() {
         let (mut rejections, voters, now) = (Rejections::default(), voters(3), Instant::now());
-        assert!(rejections.note(StoreId([2; 16]), RefusalReason::Removed, now));
-        assert!(!rejections.note(StoreId([2; 16]), RefusalReason::Removed, now));
-        assert!(rejections.note(StoreId([9; 16]), RefusalReason::Removed, now), "of no voter");
+        assert!(rejections.note(StoreId([2; 16]), RejectionReason::Removed, now));
+        assert!(!rejections.note(StoreId([2; 16]), RejectionReason::Removed, now));
+        assert!(rejections.note(StoreId([9; 16]), RejectionReason::Removed, now), "of no voter");
         assert_eq!(rejections.count(&voters), 1);
-        assert!(rejections.note(StoreId([3; 16]), RefusalReason::RolledBack, now));
+        assert!(rejections.note(StoreId([3; 16]), RejectionReason::RolledBack, now));
         assert_eq!(rejections.count(&voters), 2);
         assert!(rejections.withdraw(StoreId([2; 16])));
-        assert!(rejections.note(StoreId([1; 16]), RefusalReason::UnknownStore, now));
+        assert!(rejections.note(StoreId([1; 16]), RejectionReason::UnknownStore, now));
         assert_eq!(rejections.count(&voters), 1, "not every rejection is permanent");
     }
 
@@ -213,7 +213,7 @@ mod tests {
         let (mut rejections, voters, begin) = (Rejections::default(), voters(1), Instant::now());
         let mut count = |seconds| {
             let now = begin + Duration::from_secs(seconds);
-            rejections.note(StoreId([1; 16]), RefusalReason::StillAlive, now);
+            rejections.note(StoreId([1; 16]), RejectionReason::StillAlive, now);
             rejections.count(&voters)
         };
         assert_eq!([count(0), count(5), count(10), count(15)], [0; 4]);

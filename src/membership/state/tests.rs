@@ -2,7 +2,7 @@
 
 use ledger_proof::NodeKey;
 use ledger_proof::system_entity::{NodeEntity, NodeState};
-use ledger_proto::internal::{PeerIdentity, Refusal, RefusalReason, join_response};
+use ledger_proto::internal::{PeerIdentity, Rejection, RejectionReason, join_response};
 use ledger_shard::{Lane, Outbox};
 
 use super::*;
@@ -10,11 +10,11 @@ use crate::cluster::bootstrap::probe::known_level_of;
 use crate::membership::Membership;
 use crate::membership::proof::Purpose;
 use crate::transport::test_nodes::{
-    MemoryRows, PATIENCE, TestNode, TestSink, introduction, limits, message, pair, voter,
+    MemoryRows, WAIT_TIMEOUT, TestNode, TestSink, introduction, limits, message, pair, voter,
 };
 
 /// Performs a handshake of `state` with a node. Returns the reason if it is rejected.
-async fn hello(node: &TestNode, state: &PeerState) -> Option<RefusalReason> {
+async fn hello(node: &TestNode, state: &PeerState) -> Option<RejectionReason> {
     node.greet(introduction(node, state, |_| ()).await).await
 }
 
@@ -26,7 +26,7 @@ fn copy(node: &TestNode, boots: u64) -> Arc<PeerState> {
 }
 
 async fn stops(state: &PeerState) -> StateError {
-    tokio::time::timeout(PATIENCE, state.failed()).await.expect("it stops in time")
+    tokio::time::timeout(WAIT_TIMEOUT, state.failed()).await.expect("it stops in time")
 }
 
 #[tokio::test]
@@ -35,7 +35,7 @@ async fn handshake_admits_one_of_two_processes_with_same_boot_counter() {
     let twin = copy(&first, 1);
     assert_eq!(hello(&second, &first.state).await, None);
     assert_eq!(hello(&second, &first.state).await, None, "each of its streams");
-    assert_eq!(hello(&second, &twin).await, Some(RefusalReason::RolledBack));
+    assert_eq!(hello(&second, &twin).await, Some(RejectionReason::RolledBack));
     assert_eq!(hello(&second, &first.state).await, None, "the first one stays");
 
     // The twin's own transport receives the rejection, and the twin stops permanently.
@@ -61,12 +61,12 @@ async fn handshake_rejects_copy_after_peer_restart() {
         let (to, challenge) = (second.state.local().store, again.draw_challenge());
         let identity = state.prove(state.identity(), Purpose::Introduce, to, &challenge);
         let checked = again.check_handshake(Some(&identity), &*second.resolver);
-        checked.err().map(|refusal| refusal.reason())
+        checked.err().map(|rejection| rejection.reason())
     };
-    assert_eq!(reason(&twin), Some(RefusalReason::RolledBack));
+    assert_eq!(reason(&twin), Some(RejectionReason::RolledBack));
     assert_eq!(reason(&first.state), None, "the process that counted this start");
     assert_eq!(reason(&copy(&first, 2)), None, "the next start counts on");
-    assert_eq!(reason(&first.state), Some(RefusalReason::RolledBack));
+    assert_eq!(reason(&first.state), Some(RejectionReason::RolledBack));
 }
 
 #[tokio::test]
@@ -77,7 +77,7 @@ async fn handshake_admits_restart_once_earlier_process_is_gone() {
     second.sink.wait("the stream is open", |sink| sink.messages.lock().len() == 1).await;
     // A copy started next to its original has the higher boot counter, and must not win because of it.
     let later = copy(&first, 2);
-    assert_eq!(hello(&second, &later).await, Some(RefusalReason::StillAlive));
+    assert_eq!(hello(&second, &later).await, Some(RejectionReason::StillAlive));
     assert_eq!(hello(&second, &first.state).await, None, "the original is not disturbed");
     outbound.send(vec![message(2, Lane::Data, 1)]);
     second.sink.wait("its stream goes on", |sink| sink.messages.lock().len() == 2).await;
@@ -86,18 +86,18 @@ async fn handshake_admits_restart_once_earlier_process_is_gone() {
     // Once the original has exited, this is an ordinary restart.
     outbound.close();
     let let_in = async { while hello(&second, &later).await.is_some() {} };
-    tokio::time::timeout(PATIENCE, let_in).await.expect("it is let in");
+    tokio::time::timeout(WAIT_TIMEOUT, let_in).await.expect("it is let in");
     first.transport(&first.state, limits()).send(vec![message(3, Lane::Data, 1)]);
     assert!(matches!(stops(&first.state).await, StateError::RolledBack { .. }));
     assert_eq!(second.sink.messages.lock().len(), 2, "nothing more of it was taken");
 }
 
 /// A signed rejection of one node by another.
-fn turn_away(by: &TestNode, refused: &PeerState, reason: RefusalReason, cluster: u8) -> Refusal {
+fn turn_away(by: &TestNode, rejected: &PeerState, reason: RejectionReason, cluster: u8) -> Rejection {
     let cluster_id = vec![cluster; 16];
     let detail = "so it says".to_owned();
-    let refusal = Refusal { reason: reason.into(), detail, cluster_id, ..Refusal::default() };
-    by.state.sign_rejection_of(refusal, refused.speaker())
+    let rejection = Rejection { reason: reason.into(), detail, cluster_id, ..Rejection::default() };
+    by.state.sign_rejection_of(rejection, rejected.speaker())
 }
 
 #[tokio::test]
@@ -106,7 +106,7 @@ async fn rejection_stops_node_only_with_quorum() {
     let third = TestNode::start(3, 2, MemoryRows::new()).await;
     let voters = [voter(1, &first), voter(2, &second), voter(3, &third)];
     first.state.remember_voters(&voters).expect("writes");
-    let removed = |by| turn_away(by, &first.state, RefusalReason::Removed, 0xcc);
+    let removed = |by| turn_away(by, &first.state, RejectionReason::Removed, 0xcc);
     let reported = || first.state.metrics().snapshot().rejecting_voters;
     for _ in 0..3 {
         first.state.handle_rejection(&removed(&second));
@@ -117,7 +117,7 @@ async fn rejection_stops_node_only_with_quorum() {
     let mut forged = removed(&second);
     forged.store_id = third.state.local().store.0.to_vec();
     first.state.handle_rejection(&forged);
-    let other = turn_away(&third, &copy(&first, 7), RefusalReason::Removed, 0xcc);
+    let other = turn_away(&third, &copy(&first, 7), RejectionReason::Removed, 0xcc);
     first.state.handle_rejection(&other);
     let no_voter = TestNode::start(4, 2, MemoryRows::new()).await;
     first.state.handle_rejection(&removed(&no_voter));
@@ -140,16 +140,16 @@ async fn handshake_rejects_stolen_or_altered_proof() {
     let mut stolen = introduction(&first, &second.state, |_| ()).await;
     stolen = PeerIdentity { proof: stolen.proof, ..first.state.identity() };
     stolen.boot_counter = 1 << 40;
-    assert_eq!(second.greet(stolen.clone()).await, Some(RefusalReason::Unspecified), "stale");
+    assert_eq!(second.greet(stolen.clone()).await, Some(RejectionReason::Unspecified), "stale");
     let own = introduction(&second, &copy(&second, 9), |_| ()).await;
     stolen.proof = own.proof;
-    assert_eq!(second.greet(stolen).await, Some(RefusalReason::Unproved));
+    assert_eq!(second.greet(stolen).await, Some(RejectionReason::Unproved));
     // A valid proof is valid neither for another receiver nor for changed fields.
     let to_first = introduction(&first, &first.state, |_| ()).await;
-    assert_eq!(second.greet(to_first).await, Some(RefusalReason::Unspecified));
+    assert_eq!(second.greet(to_first).await, Some(RejectionReason::Unspecified));
     let mut later = introduction(&second, &first.state, |_| ()).await;
     later.boot_counter += 1;
-    assert_eq!(second.greet(later).await, Some(RefusalReason::Unproved));
+    assert_eq!(second.greet(later).await, Some(RejectionReason::Unproved));
     assert_eq!(hello(&second, &first.state).await, None, "nothing of it was remembered");
     assert_eq!((first.state.fault(), second.state.fault()), (None, None));
 }
@@ -171,10 +171,10 @@ async fn join_signed_with_unregistered_key_changes_nothing() {
     let writes = second.rows.writes();
     let (to, challenge) = (second.state.local().store, second.state.draw_challenge());
     let request = impostor(&first, 99).join_request(ClusterId([0xcc; 16]), to, &challenge);
-    let response = second.client().await.join(request).await.expect("answers").into_inner().answer;
+    let response = second.client().await.join(request).await.expect("answers").into_inner().reply;
     assert_eq!(second.rows.writes(), writes, "no boot counter is stored");
-    let Some(join_response::Answer::Refusal(refusal)) = response else { panic!("{response:?}") };
-    assert_eq!(refusal.reason(), RefusalReason::Unproved);
+    let Some(join_response::Reply::Rejection(rejection)) = response else { panic!("{response:?}") };
+    assert_eq!(rejection.reason(), RejectionReason::Unproved);
     assert_eq!(second.directory.joined(), []);
     assert_eq!(second.state.registry().new_address(NodeId(1)), None);
     assert_eq!(hello(&second, &copy(&first, 2)).await, None, "the real node restarts");
@@ -187,10 +187,10 @@ async fn rejection_is_not_signed_for_unverified_store() {
     second.resolver.set(NodeId(3), "127.0.0.1:1", Membership::Removed(StoreId([3; 16])));
     let victim = PeerIdentity { node_id: 3, ..first.state.identity() };
     let claimed = introduction(&second, &impostor(&first, 3), |own| *own = victim).await;
-    let refusal = second.state.check_handshake(Some(&claimed), &*second.resolver).unwrap_err();
-    first.state.handle_rejection(&refusal);
+    let rejection = second.state.check_handshake(Some(&claimed), &*second.resolver).unwrap_err();
+    first.state.handle_rejection(&rejection);
     assert_eq!(first.state.fault(), None, "a relayed refusal does not stop the victim");
-    assert!(refusal.signature.is_empty());
+    assert!(rejection.signature.is_empty());
 }
 
 #[tokio::test]
@@ -210,13 +210,13 @@ async fn rejection_stops_removed_node_mid_stream() {
 #[tokio::test]
 async fn rejection_counts_only_from_own_cluster() {
     let (first, second) = pair().await;
-    let refusal = |reason, cluster| turn_away(&second, &first.state, reason, cluster);
-    first.state.handle_rejection(&refusal(RefusalReason::Removed, 0xdd));
-    first.state.handle_rejection(&refusal(RefusalReason::RolledBack, 0xdd));
-    for reason in [RefusalReason::UnknownStore, RefusalReason::NotBootstrapped] {
-        first.state.handle_rejection(&refusal(reason, 0xcc));
+    let rejection = |reason, cluster| turn_away(&second, &first.state, reason, cluster);
+    first.state.handle_rejection(&rejection(RejectionReason::Removed, 0xdd));
+    first.state.handle_rejection(&rejection(RejectionReason::RolledBack, 0xdd));
+    for reason in [RejectionReason::UnknownStore, RejectionReason::NotBootstrapped] {
+        first.state.handle_rejection(&rejection(reason, 0xcc));
     }
-    let unsigned = Refusal { signature: Vec::new(), ..refusal(RefusalReason::Removed, 0xcc) };
+    let unsigned = Rejection { signature: Vec::new(), ..rejection(RejectionReason::Removed, 0xcc) };
     first.state.handle_rejection(&unsigned);
     assert_eq!(first.state.fault(), None);
 
@@ -228,8 +228,8 @@ async fn rejection_counts_only_from_own_cluster() {
     first.sink.wait("the loss is reported", reported).await;
     assert_eq!(first.state.fault(), None);
 
-    first.state.handle_rejection(&refusal(RefusalReason::Removed, 0xcc));
-    first.state.handle_rejection(&refusal(RefusalReason::RolledBack, 0xcc));
+    first.state.handle_rejection(&rejection(RejectionReason::Removed, 0xcc));
+    first.state.handle_rejection(&rejection(RejectionReason::RolledBack, 0xcc));
     let expected = StateError::Removed { detail: "so it says".to_owned() };
     assert_eq!(first.state.fault(), Some(expected), "the first reason counts");
 }
@@ -238,12 +238,12 @@ async fn rejection_counts_only_from_own_cluster() {
 async fn handshake_refreshes_liveness() {
     let (first, second) = pair().await;
     let store = first.state.local().store;
-    let asked = Instant::now();
-    assert!(second.state.silent_for(store) > asked.elapsed(), "silent since the node began");
+    let requested = Instant::now();
+    assert!(second.state.unresponsive_for(store) > requested.elapsed(), "silent since the node began");
     assert_eq!(hello(&second, &first.state).await, None);
-    assert!(second.state.silent_for(store) <= asked.elapsed(), "heard since then");
+    assert!(second.state.unresponsive_for(store) <= requested.elapsed(), "heard since then");
     let nameless = introduction(&second, &first.state, |own| own.instance_id.clear()).await;
-    assert_eq!(second.greet(nameless).await, Some(RefusalReason::Malformed));
+    assert_eq!(second.greet(nameless).await, Some(RejectionReason::Malformed));
 }
 
 #[tokio::test]
@@ -267,7 +267,7 @@ async fn unsupported_feature_level_stops_node_and_blocks_restart() {
 #[tokio::test]
 async fn handshake_reports_supported_feature_level() {
     let (first, mut second) = pair().await;
-    let Founder { name, store, public_key, address, zone } = second.state.local().founder();
+    let InitialMember { name, store, public_key, address, zone } = second.state.local().initial_member();
     let (id, store_id, state) = (NodeId(2), store, NodeState::Active);
     let node = NodeEntity { id, name, store_id, address, public_key, state, zone };
     assert_eq!(known_level_of(&first.state, &node).await, Some(1));

@@ -11,8 +11,8 @@ use ledger_proof::{
     Checkpoint, KnownSigner, NoteSignature, SignedNote, TrustBundle, cosigner_name,
 };
 use ledger_proto::convert::cosigning::{CosignInput, cosigned};
-use ledger_proto::internal::CosignRefusalReason as Reason;
-use ledger_proto::internal::cosign_response::Answer;
+use ledger_proto::internal::CosignRejectionReason as Reason;
+use ledger_proto::internal::cosign_response::Reply;
 use ledger_proto::internal::cosigners_client::CosignersClient;
 use ledger_router::Directory;
 use ledger_types::{NodeId, ShardId};
@@ -154,17 +154,17 @@ pub async fn collect(
     let checkpoint = Arc::new(state.checkpoint(&access.identity.domain));
     let mut keys = BTreeSet::from([services.signer.public_key()]);
     let (mut lines, mut contradicting, mut outdated) = (Vec::new(), 0, 0);
-    let mut asked = JoinSet::new();
+    let mut requested = JoinSet::new();
     if !voters.is_enough_for_all(&keys) {
         for voter in voters.others(access.identity.node) {
             let Some(channel) = access.channel_to(voter.node) else { continue };
             let cosign = request(access, shard, state);
-            asked.spawn(ask(channel, voter, cosign, checkpoint.clone()));
+            requested.spawn(query(channel, voter, cosign, checkpoint.clone()));
         }
     }
     let mut give_up_at = Instant::now() + COLLECT_TIMEOUT;
     while !voters.is_enough_for_all(&keys) {
-        let Ok(Some(response)) = timeout_at(give_up_at, asked.join_next()).await else { break };
+        let Ok(Some(response)) = timeout_at(give_up_at, requested.join_next()).await else { break };
         match response.expect("a cosign request task neither panics nor is aborted") {
             VoterResponse::Line { line, public_key } => {
                 keys.insert(public_key);
@@ -206,7 +206,7 @@ enum VoterResponse {
 }
 
 /// Requests one voter's cosignature, and retries if the voter is unreachable or lagging.
-async fn ask(
+async fn query(
     channel: NodeChannel,
     voter: Voter,
     cosign: CosignInput,
@@ -221,14 +221,14 @@ async fn ask(
         request.set_timeout(remaining);
         let reply = match timeout(remaining, client.cosign(request)).await {
             Err(_) => return VoterResponse::Nothing,
-            Ok(Ok(response)) => response.into_inner().answer,
+            Ok(Ok(response)) => response.into_inner().reply,
             Ok(Err(status)) => {
                 debug!(node, %status, "failed to request cosignature");
                 None
             }
         };
         match reply {
-            Some(Answer::Cosigned(wire)) => {
+            Some(Reply::Cosigned(wire)) => {
                 let cosigned = cosigned(&wire).ok();
                 let line = cosigned.and_then(|(time, signature)| {
                     voter.signer.cosignature_line(&checkpoint, time, &signature)
@@ -239,17 +239,17 @@ async fn ask(
                 };
                 return VoterResponse::Line { line, public_key: voter.signer.public_key };
             }
-            Some(Answer::Refusal(refusal)) => match refusal.reason() {
+            Some(Reply::Rejection(rejection)) => match rejection.reason() {
                 Reason::Contradiction => {
                     let (origin, size) = (&checkpoint.origin, checkpoint.size);
-                    error!(node, %origin, size, detail = refusal.detail,
+                    error!(node, %origin, size, detail = rejection.detail,
                         "voter rejected cosign request: its vault history diverges");
                     return VoterResponse::Contradiction;
                 }
                 Reason::Behind => {}
                 Reason::Outdated => return VoterResponse::Outdated,
                 reason => {
-                    debug!(node, ?reason, detail = refusal.detail, "voter rejected cosign request");
+                    debug!(node, ?reason, detail = rejection.detail, "voter rejected cosign request");
                     return VoterResponse::Nothing;
                 }
             },
@@ -286,7 +286,7 @@ mod tests {
         let replica = |node: u64| ShardReplica {
             in_old_set: new != [1, 2, 3] && node <= 3,
             in_new_set: new.contains(&node),
-            ..ShardReplica::founding(NodeId(node), ReplicaId(1000 + node))
+            ..ShardReplica::bootstrapping(NodeId(node), ReplicaId(1000 + node))
         };
         let replicas = nodes.into_iter().map(replica).collect();
         let shard = ShardEntity { id: SHARD, epoch: 1, replicas };

@@ -9,10 +9,10 @@ use std::time::Duration;
 use ledger_proof::BlockHeader;
 use ledger_proof::system_entity::NodeState;
 use ledger_proto::convert::cosigning::CosignInput;
-use ledger_proto::internal::cosign_response::Answer;
+use ledger_proto::internal::cosign_response::Reply;
 use ledger_proto::internal::cosigners_server::Cosigners;
 use ledger_proto::internal::{
-    CosignRefusal, CosignRefusalReason as Reason, CosignRequest, CosignResponse, Cosigned,
+    CosignRejection, CosignRejectionReason as Reason, CosignRequest, CosignResponse, Cosigned,
 };
 use ledger_shard::{QueryError, VaultRow};
 use ledger_types::{Digest, ShardId, StoreId};
@@ -47,25 +47,25 @@ impl CosignService {
         });
         let malformed =
             |error: ledger_proto::convert::ConvertError| (Reason::Malformed, error.to_string());
-        let asked = CosignInput::try_from(request).map_err(malformed)?;
-        self.check_sender(&asked)?;
-        self.wait_for_size(&asked).await?;
+        let requested = CosignInput::try_from(request).map_err(malformed)?;
+        self.check_sender(&requested)?;
+        self.wait_for_size(&requested).await?;
         let rounds = &self.services.read_rounds;
-        let round = rounds.recent(&self.services.access.shards, asked.shard, WAIT_MAX).await;
+        let round = rounds.recent(&self.services.access.shards, requested.shard, WAIT_MAX).await;
         let round =
-            round.map_err(|refusal| (Reason::Behind, format!("ReadIndex failed: {refusal:?}")))?;
-        let seen = self.read_log(&asked)?;
-        if let Err(refused) = check(&asked, &seen, round) {
-            if refused.0 == Reason::Contradiction {
+            round.map_err(|rejection| (Reason::Behind, format!("ReadIndex failed: {rejection:?}")))?;
+        let seen = self.read_log(&requested)?;
+        if let Err(rejected) = check(&requested, &seen, round) {
+            if rejected.0 == Reason::Contradiction {
                 self.services.signer.count_contradiction();
                 error!(
-                    vault = %asked.vault, size = asked.size, asked = %asked.root, here = %seen.root,
+                    vault = %requested.vault, size = requested.size, requested = %requested.root, here = %seen.root,
                     "vault history diverges from the requesting replica's"
                 );
             }
-            return Err(refused);
+            return Err(rejected);
         }
-        let CosignInput { vault, log_epoch, size, root, .. } = asked;
+        let CosignInput { vault, log_epoch, size, root, .. } = requested;
         let state = LogHead { vault, log_epoch, size, root };
         let state = self.services.signer.record(state).await.map_err(not_signed)?;
         let line = self.services.signer.cosign(&state, round.began_seconds);
@@ -73,15 +73,15 @@ impl CosignService {
         Ok(Cosigned { time: round.began_seconds, signature: signature.to_vec() })
     }
 
-    fn check_sender(&self, asked: &CosignInput) -> Result<(), RejectionDetail> {
+    fn check_sender(&self, requested: &CosignInput) -> Result<(), RejectionDetail> {
         let own = &self.services.access.identity;
-        if asked.cluster != own.cluster {
+        if requested.cluster != own.cluster {
             return Err((
                 Reason::OtherCluster,
                 format!("this node belongs to cluster {}", own.cluster),
             ));
         }
-        let sender = self.services.access.directory.copy.node_of_store(StoreId(asked.store.0));
+        let sender = self.services.access.directory.copy.node_of_store(StoreId(requested.store.0));
         match sender.filter(|node| node.state != NodeState::Removed) {
             Some(_) => Ok(()),
             None => {
@@ -91,36 +91,36 @@ impl CosignService {
     }
 
     /// The vault's local row, if the requested shard owns the vault in the same log epoch.
-    fn row(&self, asked: &CosignInput) -> Result<VaultRow, RejectionDetail> {
-        let row = self.services.access.reader.tip(asked.vault).map_err(not_read)?;
-        if self.services.quarantine.holds(asked.vault) {
+    fn row(&self, requested: &CosignInput) -> Result<VaultRow, RejectionDetail> {
+        let row = self.services.access.reader.tip(requested.vault).map_err(not_read)?;
+        if self.services.quarantine.holds(requested.vault) {
             return Err((
                 Reason::NoReplica,
                 "the local replica of the vault is in quarantine".to_owned(),
             ));
         }
-        if row.is_released || row.owner != asked.shard || row.log_epoch != asked.log_epoch {
+        if row.is_released || row.owner != requested.shard || row.log_epoch != requested.log_epoch {
             let detail = format!("local owner is shard {}, log epoch {}", row.owner, row.log_epoch);
             return Err((Reason::NoReplica, detail));
         }
         Ok(row)
     }
 
-    async fn wait_for_size(&self, asked: &CosignInput) -> Result<(), RejectionDetail> {
-        let is_reached = || self.row(asked).map(|row| row.log_size >= asked.size);
-        let reached = self.services.blocks.wait_until(asked.vault, is_reached);
+    async fn wait_for_size(&self, requested: &CosignInput) -> Result<(), RejectionDetail> {
+        let is_reached = || self.row(requested).map(|row| row.log_size >= requested.size);
+        let reached = self.services.blocks.wait_until(requested.vault, is_reached);
         let behind =
             |_| (Reason::Behind, "the local log has not reached the requested size".to_owned());
         tokio::time::timeout(WAIT_MAX, reached).await.map_err(behind)?
     }
 
-    fn read_log(&self, asked: &CosignInput) -> Result<LocalLog, RejectionDetail> {
-        let row = self.row(asked)?;
+    fn read_log(&self, requested: &CosignInput) -> Result<LocalLog, RejectionDetail> {
+        let row = self.row(requested)?;
         let root =
-            self.services.access.reader.log_root(asked.vault, asked.size).map_err(not_read)?;
-        let next = match row.log_size > asked.size {
+            self.services.access.reader.log_root(requested.vault, requested.size).map_err(not_read)?;
+        let next = match row.log_size > requested.size {
             true => {
-                let header = self.services.access.reader.block_header(asked.vault, asked.size);
+                let header = self.services.access.reader.block_header(requested.vault, requested.size);
                 let (header, _) = header.map_err(not_read)?;
                 Some(entry_index(&header, row.owner, row.applied_index, row.log_epoch))
             }
@@ -147,8 +147,8 @@ struct LocalLog {
     next: Option<u64>,
 }
 
-fn check(asked: &CosignInput, seen: &LocalLog, round: ReadRound) -> Result<(), RejectionDetail> {
-    if seen.root != asked.root {
+fn check(requested: &CosignInput, seen: &LocalLog, round: ReadRound) -> Result<(), RejectionDetail> {
+    if seen.root != requested.root {
         return Err((Reason::Contradiction, format!("the local log has root {}", seen.root)));
     }
     match seen.next {
@@ -188,12 +188,12 @@ impl Cosigners for CosignService {
         request: Request<CosignRequest>,
     ) -> Result<Response<CosignResponse>, Status> {
         let response = match self.handle(request.into_inner()).await {
-            Ok(cosigned) => Answer::Cosigned(cosigned),
+            Ok(cosigned) => Reply::Cosigned(cosigned),
             Err((reason, detail)) => {
-                Answer::Refusal(CosignRefusal { reason: reason.into(), detail })
+                Reply::Rejection(CosignRejection { reason: reason.into(), detail })
             }
         };
-        Ok(Response::new(CosignResponse { answer: Some(response) }))
+        Ok(Response::new(CosignResponse { reply: Some(response) }))
     }
 }
 
@@ -220,7 +220,7 @@ mod tests {
 
     #[test]
     fn cosign_requires_same_root_and_no_older_missing_block() {
-        let asked = CosignInput {
+        let requested = CosignInput {
             cluster: ClusterId([1; 16]),
             store: StoreId([2; 16]),
             shard: ShardId(3),
@@ -231,9 +231,9 @@ mod tests {
         };
         let outcome = |root, next| {
             let round = ReadRound::of(100, 50);
-            check(&asked, &LocalLog { root, next }, round).map_err(|(reason, _)| reason)
+            check(&requested, &LocalLog { root, next }, round).map_err(|(reason, _)| reason)
         };
-        let (same, other) = (asked.root, Digest([9; 32]));
+        let (same, other) = (requested.root, Digest([9; 32]));
         assert_eq!(outcome(same, None), Ok(()), "it is the tip");
         assert_eq!(outcome(same, Some(51)), Ok(()), "what came later may be missing");
         assert_eq!(outcome(same, Some(50)), Err(Reason::Outdated));

@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use ledger_proto::convert::ConvertError;
-use ledger_proto::convert::snapshots::{CHUNK_BYTES_MAX, FetchInput, Piece};
-use ledger_proto::internal::fetch_response::Answer;
-use ledger_proto::internal::{FetchRefusal, FetchRefusalReason, FetchResponse};
+use ledger_proto::convert::snapshots::{CHUNK_BYTES_MAX, FetchInput, Fragment};
+use ledger_proto::internal::fetch_response::Reply;
+use ledger_proto::internal::{FetchRejection, FetchRejectionReason, FetchResponse};
 use ledger_shard::{SnapshotError, SnapshotManifest, SnapshotStore, Staging};
 use ledger_types::NodeId;
 use thiserror::Error;
@@ -40,7 +40,7 @@ pub(super) enum FetchError {
     Stopped,
     /// The sender rejected the request permanently.
     #[error("the sender rejected the request ({}): {}", .0.reason().as_str_name(), .0.detail)]
-    Refused(FetchRefusal),
+    Rejected(FetchRejection),
     /// No data arrived within the timeout.
     #[error("no data received for {seconds} s; last error: {last}")]
     Silent {
@@ -71,11 +71,11 @@ pub(super) enum LinkError {
     #[error("RPC failed: {}", .0.message())]
     Call(#[from] Status),
     #[error("the sender rejected the request ({}): {}", .0.reason().as_str_name(), .0.detail)]
-    Refused(FetchRefusal),
+    Rejected(FetchRejection),
     #[error("malformed response: {0}")]
     Malformed(#[from] ConvertError),
     #[error("invalid chunk: {0}")]
-    Piece(SnapshotError),
+    Fragment(SnapshotError),
     #[error("the sender closed the stream")]
     Ended,
 }
@@ -101,7 +101,7 @@ pub(super) struct Download {
     stopped: watch::Receiver<bool>,
     staging: Option<Staging>,
     /// When the last chunk was accepted.
-    heard_at: Instant,
+    last_contact_at: Instant,
     /// Number of failed attempts since the last accepted chunk.
     failures: u32,
     chunks_rejected: u32,
@@ -121,7 +121,7 @@ impl Download {
             manifest,
             stopped,
             staging: None,
-            heard_at: Instant::now(),
+            last_contact_at: Instant::now(),
             failures: 0,
             chunks_rejected: 0,
             received_bytes,
@@ -204,29 +204,29 @@ impl Download {
 
     /// Fails the fetch, or backs off before the next attempt.
     async fn classify(&mut self, error: LinkError) -> Result<(), FetchError> {
-        if let LinkError::Refused(refusal) = &error {
-            match refusal.reason() {
+        if let LinkError::Rejected(rejection) = &error {
+            match rejection.reason() {
                 // No later attempt can succeed. A sender whose metadata is stale may not know this node yet.
-                FetchRefusalReason::OtherCluster
-                | FetchRefusalReason::UnknownSnapshot
-                | FetchRefusalReason::Malformed => {
-                    return Err(FetchError::Refused(refusal.clone()));
+                FetchRejectionReason::OtherCluster
+                | FetchRejectionReason::UnknownSnapshot
+                | FetchRejectionReason::Malformed => {
+                    return Err(FetchError::Rejected(rejection.clone()));
                 }
                 // The sender is alive, but busy with other receivers.
-                FetchRefusalReason::Busy => self.heard_at = Instant::now(),
+                FetchRejectionReason::Busy => self.last_contact_at = Instant::now(),
                 _ => {}
             }
         }
-        if let LinkError::Piece(refused) = error {
+        if let LinkError::Fragment(rejected) = error {
             self.chunks_rejected += 1;
-            if !is_senders_fault(&refused) || self.chunks_rejected >= CHUNKS_REJECTED_MAX {
-                return Err(refused.into());
+            if !is_senders_fault(&rejected) || self.chunks_rejected >= CHUNKS_REJECTED_MAX {
+                return Err(rejected.into());
             }
-            warn!(shard = %self.manifest.shard, error = %refused, "rejected snapshot chunk");
+            warn!(shard = %self.manifest.shard, error = %rejected, "rejected snapshot chunk");
         } else {
             debug!(shard = %self.manifest.shard, %error, "snapshot stream failed");
-            if self.heard_at.elapsed() >= self.links.limits.silence_max {
-                let seconds = self.heard_at.elapsed().as_secs();
+            if self.last_contact_at.elapsed() >= self.links.limits.silence_max {
+                let seconds = self.last_contact_at.elapsed().as_secs();
                 return Err(FetchError::Silent { seconds, last: error });
             }
         }
@@ -239,8 +239,8 @@ impl Download {
     /// Opens one stream and accepts chunks until the snapshot is complete.
     async fn attempt(&mut self, file: u32, offset: u64) -> Result<(), AttemptError> {
         let links = self.links.clone();
-        let (asking, snapshot) = (links.asking, self.manifest.id.0);
-        let (cluster, node, store) = (asking.cluster, asking.node, asking.store);
+        let (requesting, snapshot) = (links.requesting, self.manifest.id.0);
+        let (cluster, node, store) = (requesting.cluster, requesting.node, requesting.store);
         let fetch = FetchInput { cluster, node, store, snapshot, file, offset };
         let opening = timeout(CONNECT_TIME_MAX, open(&links, self.manifest.sender.node, fetch));
         let opened = self.unless_stopped(opening).await.map_err(AttemptError::Fetch)?;
@@ -257,20 +257,20 @@ impl Download {
     }
 
     /// Writes a chunk to the staging area.
-    async fn take(&mut self, piece: Piece) -> Result<(), AttemptError> {
+    async fn take(&mut self, fragment: Fragment) -> Result<(), AttemptError> {
         let mut staging = self.staging.take().expect("the staging comes back from every write");
         let writing = tokio::task::spawn_blocking(move || {
             fail_point!("snapshot::fetch_chunk");
-            let Piece { file, offset, data, digest } = piece;
+            let Fragment { file, offset, data, digest } = fragment;
             let outcome = staging.write(file, offset, &data, &digest);
             (staging, outcome)
         });
         let (staging, outcome) =
             writing.await.map_err(|error| AttemptError::Fetch(error.into()))?;
         self.staging = Some(staging);
-        outcome.map_err(LinkError::Piece)?;
+        outcome.map_err(LinkError::Fragment)?;
         self.count_received();
-        self.heard_at = Instant::now();
+        self.last_contact_at = Instant::now();
         self.failures = 0;
         Ok(())
     }
@@ -307,10 +307,10 @@ async fn open(
     Ok(client.fetch(tonic::Request::new(fetch.into())).await?.into_inner())
 }
 
-fn chunk_of(response: Option<FetchResponse>) -> Result<Piece, LinkError> {
-    match response.ok_or(LinkError::Ended)?.answer {
-        Some(Answer::Chunk(chunk)) => Ok(Piece::try_from(chunk)?),
-        Some(Answer::Refusal(refusal)) => Err(LinkError::Refused(refusal)),
+fn chunk_of(response: Option<FetchResponse>) -> Result<Fragment, LinkError> {
+    match response.ok_or(LinkError::Ended)?.reply {
+        Some(Reply::Chunk(chunk)) => Ok(Fragment::try_from(chunk)?),
+        Some(Reply::Rejection(rejection)) => Err(LinkError::Rejected(rejection)),
         None => Err(ConvertError::Missing { field: "answer" }.into()),
     }
 }

@@ -59,7 +59,7 @@ impl Default for FetchLimits {
 
 /// Dependencies of a fetch.
 pub(super) struct Links {
-    pub(super) asking: Requester,
+    pub(super) requesting: Requester,
     pub(super) resolver: Arc<dyn PeerResolver>,
     pub(super) limits: FetchLimits,
     pub(super) pass: MemberPass,
@@ -125,13 +125,13 @@ impl Fetcher {
     /// Creates a fetcher. `resolver` provides the senders' addresses, and `pass` authenticates this node to them. Must be
     /// called inside a runtime, which then runs its tasks. Requests wait until [`Fetcher::attach`].
     pub fn new(
-        asking: Requester,
+        requesting: Requester,
         resolver: Arc<dyn PeerResolver>,
         limits: FetchLimits,
         pass: MemberPass,
     ) -> Arc<Fetcher> {
         assert!(limits.fetches_max > 0, "at least one concurrent fetch must be allowed");
-        let links = Arc::new(Links { asking, resolver, limits, pass });
+        let links = Arc::new(Links { requesting, resolver, limits, pass });
         let (target, queue) = (OnceLock::new(), Mutex::default());
         let shared = FetcherState { links, target, queue, runtime: Handle::current() };
         Arc::new(Fetcher { shared: Arc::new(shared) })
@@ -297,7 +297,7 @@ async fn hold(shared: Weak<FetcherState>, every: Duration) {
         for (sender, mut ids) in wanted {
             // Later keepalives cover the remaining snapshots once these are done.
             ids.truncate(HELD_MAX);
-            match timeout(RESPONSE_TIMEOUT, ask(&shared.links, sender, &ids)).await {
+            match timeout(RESPONSE_TIMEOUT, query(&shared.links, sender, &ids)).await {
                 Ok(Ok(lost)) => shared.lose(&lost),
                 Ok(Err(error)) => debug!(%sender, %error, "failed to send snapshot keepalive"),
                 Err(_) => debug!(%sender, "snapshot keepalive timed out"),
@@ -307,19 +307,19 @@ async fn hold(shared: Weak<FetcherState>, every: Duration) {
 }
 
 /// Sends a keepalive for these snapshots. Returns those that the sender no longer has.
-async fn ask(
+async fn query(
     links: &Links,
     sender: NodeId,
     ids: &[SnapshotId],
 ) -> Result<Vec<SnapshotId>, LinkError> {
-    let asking = links.asking;
-    let (cluster, node, store) = (asking.cluster, asking.node, asking.store);
+    let requesting = links.requesting;
+    let (cluster, node, store) = (requesting.cluster, requesting.node, requesting.store);
     let snapshots = ids.iter().map(|id| id.0).collect();
     let hold = HoldInput { cluster, node, store, snapshots };
     let response =
         links.connect(sender).await?.hold(tonic::Request::new(hold.into())).await?.into_inner();
-    if let Some(refusal) = response.refusal {
-        return Err(LinkError::Refused(refusal));
+    if let Some(rejection) = response.rejection {
+        return Err(LinkError::Rejected(rejection));
     }
     let lost = response.unknown_ids.iter().map(|id| snapshot_id("unknown_ids", id).map(SnapshotId));
     Ok(lost.collect::<Result<_, _>>()?)

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ledger_proof::hash;
-use ledger_proto::convert::snapshots::{CHUNK_BYTES_MAX, FetchInput, HoldInput, Piece};
-use ledger_proto::internal::fetch_response::Answer;
+use ledger_proto::convert::snapshots::{CHUNK_BYTES_MAX, FetchInput, HoldInput, Fragment};
+use ledger_proto::internal::fetch_response::Reply;
 use ledger_proto::internal::snapshots_server::{Snapshots, SnapshotsServer};
 use ledger_proto::internal::{
-    FetchRefusal, FetchRefusalReason, FetchRequest, FetchResponse, HoldRequest, HoldResponse,
+    FetchRejection, FetchRejectionReason, FetchRequest, FetchResponse, HoldRequest, HoldResponse,
 };
 use ledger_shard::{SnapshotError, SnapshotId, SnapshotStore};
 use ledger_types::{ClusterId, NodeId, ShardId, StoreId};
@@ -59,7 +59,7 @@ impl ServeLimits {
 type Outcome = Result<FetchResponse, Status>;
 
 /// Why a request is rejected: the reason code and an explanation.
-type RejectionDetail = (FetchRefusalReason, String);
+type RejectionDetail = (FetchRejectionReason, String);
 
 /// Serves snapshots to the other nodes of a cluster.
 pub struct SnapshotServer {
@@ -110,19 +110,19 @@ impl SnapshotServer {
     }
 
     fn open(self: &Arc<Self>, request: FetchRequest) -> ReceiverStream<Outcome> {
-        let (pieces, response) = mpsc::channel(CHUNKS_QUEUED_MAX);
+        let (fragments, response) = mpsc::channel(CHUNKS_QUEUED_MAX);
         match self.admit(request) {
             Ok((fetch, shard, permit)) => {
-                let stream = ChunkStream { server: self.clone(), shard, pieces, _permit: permit };
+                let stream = ChunkStream { server: self.clone(), shard, fragments, _permit: permit };
                 tokio::spawn(stream.run(fetch));
             }
-            Err(refused) => {
+            Err(rejected) => {
                 warn!(
-                    reason = refused.0.as_str_name(),
-                    detail = refused.1,
+                    reason = rejected.0.as_str_name(),
+                    detail = rejected.1,
                     "rejected snapshot request"
                 );
-                pieces.try_send(Ok(refusal(refused))).expect("the channel is new");
+                fragments.try_send(Ok(rejection(rejected))).expect("the channel is new");
             }
         }
         ReceiverStream::new(response)
@@ -131,8 +131,8 @@ impl SnapshotServer {
     /// Handles a keepalive: records which snapshots a receiver still wants, and returns those that do not exist.
     fn hold(&self, request: HoldRequest) -> Result<Vec<SnapshotId>, RejectionDetail> {
         let hold = HoldInput::try_from(request)
-            .map_err(|error| (FetchRefusalReason::Malformed, error.to_string()))?;
-        self.check_asking(hold.cluster, hold.node, hold.store)?;
+            .map_err(|error| (FetchRejectionReason::Malformed, error.to_string()))?;
+        self.check_requesting(hold.cluster, hold.node, hold.store)?;
         let mut unknown = Vec::new();
         for id in hold.snapshots.into_iter().map(SnapshotId) {
             match self.store.outgoing(id) {
@@ -144,7 +144,7 @@ impl SnapshotServer {
     }
 
     /// Errors if the requester is not a member of the cluster.
-    fn check_asking(
+    fn check_requesting(
         &self,
         cluster: ClusterId,
         node: NodeId,
@@ -152,11 +152,11 @@ impl SnapshotServer {
     ) -> Result<(), RejectionDetail> {
         if cluster != self.cluster {
             let detail = "the requesting node belongs to another cluster".to_owned();
-            return Err((FetchRefusalReason::OtherCluster, detail));
+            return Err((FetchRejectionReason::OtherCluster, detail));
         }
         if self.resolver.membership(node) != Membership::Member(store) {
             let detail = format!("node {node} with store {store} is not a known member");
-            return Err((FetchRefusalReason::UnknownStore, detail));
+            return Err((FetchRejectionReason::UnknownStore, detail));
         }
         Ok(())
     }
@@ -166,8 +166,8 @@ impl SnapshotServer {
         request: FetchRequest,
     ) -> Result<(FetchInput, ShardId, OwnedSemaphorePermit), RejectionDetail> {
         let fetch = FetchInput::try_from(request)
-            .map_err(|error| (FetchRefusalReason::Malformed, error.to_string()))?;
-        self.check_asking(fetch.cluster, fetch.node, fetch.store)?;
+            .map_err(|error| (FetchRejectionReason::Malformed, error.to_string()))?;
+        self.check_requesting(fetch.cluster, fetch.node, fetch.store)?;
         let id = SnapshotId(fetch.snapshot);
         let shard = self.store.outgoing(id).ok_or_else(|| unknown(id))?;
         // A receiver that has to wait is alive as well.
@@ -179,10 +179,10 @@ impl SnapshotServer {
                     "already sending {} snapshots, which is the limit",
                     self.limits.streams_max
                 );
-                Err((FetchRefusalReason::Busy, detail))
+                Err((FetchRejectionReason::Busy, detail))
             }
             Err(tokio::sync::TryAcquireError::Closed) => {
-                Err((FetchRefusalReason::NotReady, "the node is shutting down".to_owned()))
+                Err((FetchRejectionReason::NotReady, "the node is shutting down".to_owned()))
             }
         }
     }
@@ -219,7 +219,7 @@ impl SnapshotServer {
 struct ChunkStream {
     server: Arc<SnapshotServer>,
     shard: ShardId,
-    pieces: mpsc::Sender<Outcome>,
+    fragments: mpsc::Sender<Outcome>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -231,7 +231,7 @@ impl ChunkStream {
         let mut closed = self.server.closed.subscribe();
         let outcome = tokio::select! {
             outcome = self.send_from(id, fetch.file, fetch.offset) => outcome,
-            () = self.pieces.closed() => Err("the receiver disconnected".to_owned()),
+            () = self.fragments.closed() => Err("the receiver disconnected".to_owned()),
             _ = closed.wait_for(|closed| *closed) => Err("the node is shutting down".to_owned()),
         };
         match outcome {
@@ -254,32 +254,32 @@ impl ChunkStream {
             let is_first = sent == 0;
             let reading = tokio::task::spawn_blocking(move || {
                 fail_point!("snapshot::serve_chunk");
-                read_piece(&store, id, file, offset, bytes_max, is_first)
+                read_fragment(&store, id, file, offset, bytes_max, is_first)
             });
-            let piece = match reading.await.map_err(|error| error.to_string())? {
-                Ok(Some(piece)) => piece,
+            let fragment = match reading.await.map_err(|error| error.to_string())? {
+                Ok(Some(fragment)) => fragment,
                 Ok(None) => {
                     // The final report must not be suppressed after a fast transfer.
                     server.reports.progress(self.shard, id, file, offset);
                     return Ok(sent);
                 }
-                Err(refused) => {
-                    let why = refused.1.clone();
-                    self.put(refusal(refused)).await?;
+                Err(rejected) => {
+                    let why = rejected.1.clone();
+                    self.put(rejection(rejected)).await?;
                     return Err(why);
                 }
             };
-            let bytes = piece.data.len() as u64;
+            let bytes = fragment.data.len() as u64;
             server.wait_for_rate(bytes).await;
-            (file, offset) = (piece.file, piece.offset + bytes);
-            self.put(FetchResponse { answer: Some(Answer::Chunk(piece.into())) }).await?;
+            (file, offset) = (fragment.file, fragment.offset + bytes);
+            self.put(FetchResponse { reply: Some(Reply::Chunk(fragment.into())) }).await?;
             server.report(self.shard, id, file, offset);
             sent += bytes;
         }
     }
 
     async fn put(&self, response: FetchResponse) -> Result<(), String> {
-        match timeout(self.server.limits.stall_max, self.pieces.send(Ok(response))).await {
+        match timeout(self.server.limits.stall_max, self.fragments.send(Ok(response))).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err("the receiver disconnected".to_owned()),
             Err(_) => Err("the receiver stopped reading".to_owned()),
@@ -288,14 +288,14 @@ impl ChunkStream {
 }
 
 /// The chunk at a position, or the first chunk of the next file if the file ends there; `None` after the last file.
-fn read_piece(
+fn read_fragment(
     store: &SnapshotStore,
     id: SnapshotId,
     first_file: u32,
     first_offset: u64,
     bytes_max: usize,
     is_first: bool,
-) -> Result<Option<Piece>, RejectionDetail> {
+) -> Result<Option<Fragment>, RejectionDetail> {
     let (mut file, mut offset) = (first_file, first_offset);
     loop {
         let data = match store.read_chunk(id, file, offset, bytes_max) {
@@ -307,25 +307,25 @@ fn read_piece(
             {
                 return Ok(None);
             }
-            Err(error) => return Err((FetchRefusalReason::Unreadable, error.to_string())),
+            Err(error) => return Err((FetchRejectionReason::Unreadable, error.to_string())),
         };
         if !data.is_empty() {
             let digest = hash::plain(&data);
-            return Ok(Some(Piece { file, offset, data: data.into(), digest }));
+            return Ok(Some(Fragment { file, offset, data: data.into(), digest }));
         }
         (file, offset) = (file + 1, 0);
     }
 }
 
 fn unknown(id: SnapshotId) -> RejectionDetail {
-    (FetchRefusalReason::UnknownSnapshot, format!("snapshot {id} not found"))
+    (FetchRejectionReason::UnknownSnapshot, format!("snapshot {id} not found"))
 }
 
 /// A rejection as a response message.
-fn refusal(text: RejectionDetail) -> FetchResponse {
+fn rejection(text: RejectionDetail) -> FetchResponse {
     let (reason, detail) = text;
-    let refusal = FetchRefusal { reason: reason.into(), detail };
-    FetchResponse { answer: Some(Answer::Refusal(refusal)) }
+    let rejection = FetchRejection { reason: reason.into(), detail };
+    FetchResponse { reply: Some(Reply::Rejection(rejection)) }
 }
 
 /// The internal `Snapshots` gRPC service.
@@ -353,11 +353,11 @@ impl Snapshots for SnapshotService {
         Ok(Response::new(match self.0.hold(request.into_inner()) {
             Ok(unknown) => {
                 let unknown_ids = unknown.iter().map(|id| id.0.to_vec()).collect();
-                HoldResponse { unknown_ids, refusal: None }
+                HoldResponse { unknown_ids, rejection: None }
             }
             Err((reason, detail)) => {
-                let refusal = FetchRefusal { reason: reason.into(), detail };
-                HoldResponse { unknown_ids: Vec::new(), refusal: Some(refusal) }
+                let rejection = FetchRejection { reason: reason.into(), detail };
+                HoldResponse { unknown_ids: Vec::new(), rejection: Some(rejection) }
             }
         }))
     }

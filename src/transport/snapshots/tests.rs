@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use ledger_proto::convert::snapshots::{FetchInput, HELD_MAX, HoldInput, Piece};
-use ledger_proto::internal::fetch_response::Answer;
+use ledger_proto::convert::snapshots::{FetchInput, HELD_MAX, HoldInput, Fragment};
+use ledger_proto::internal::fetch_response::Reply;
 use ledger_proto::internal::snapshots_client::SnapshotsClient;
-use ledger_proto::internal::{FetchRefusalReason, FetchRequest, FetchResponse, HoldRequest};
+use ledger_proto::internal::{FetchRejectionReason, FetchRequest, FetchResponse, HoldRequest};
 use ledger_shard::{FetchSnapshot, SnapshotFetcher as _, SnapshotId, SnapshotManifest};
 use ledger_types::{ClusterId, NodeId, ShardId};
 use tonic::Streaming;
@@ -52,7 +52,7 @@ async fn serving(
 fn fetching(pair: &Pair, address: &str, limits: FetchLimits) -> (Arc<Fetcher>, Arc<ReportLog>) {
     let reported = ReportLog::new();
     let fetcher =
-        Fetcher::new(pair.receiver.asking, pair.resolver(address), limits, MemberPass::default());
+        Fetcher::new(pair.receiver.requesting, pair.resolver(address), limits, MemberPass::default());
     fetcher.attach(pair.receiver.driver.handle().snapshots(), reported.clone());
     (fetcher, reported)
 }
@@ -62,12 +62,12 @@ fn wish(manifest: &SnapshotManifest) -> FetchSnapshot {
 }
 
 /// The receiver's first request.
-fn question(pair: &Pair) -> FetchInput {
-    let Requester { cluster, node, store } = pair.receiver.asking;
+fn probe(pair: &Pair) -> FetchInput {
+    let Requester { cluster, node, store } = pair.receiver.requesting;
     FetchInput { cluster, node, store, snapshot: pair.manifest.id.0, file: 0, offset: 0 }
 }
 
-async fn ask(address: &str, request: FetchRequest) -> Streaming<FetchResponse> {
+async fn query(address: &str, request: FetchRequest) -> Streaming<FetchResponse> {
     // With the default HTTP/2 windows, so that an unread stream blocks its sender.
     let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("an address");
     let mut client = SnapshotsClient::new(endpoint.connect().await.expect("connects"));
@@ -75,18 +75,18 @@ async fn ask(address: &str, request: FetchRequest) -> Streaming<FetchResponse> {
 }
 
 /// The next chunk, or why there is none.
-async fn next(stream: &mut Streaming<FetchResponse>) -> Option<Result<Piece, FetchRefusalReason>> {
-    match stream.message().await.expect("a message")?.answer.expect("an answer") {
-        Answer::Chunk(chunk) => Some(Ok(Piece::try_from(chunk).expect("in its bounds"))),
-        Answer::Refusal(refusal) => Some(Err(refusal.reason())),
+async fn next(stream: &mut Streaming<FetchResponse>) -> Option<Result<Fragment, FetchRejectionReason>> {
+    match stream.message().await.expect("a message")?.reply.expect("an answer") {
+        Reply::Chunk(chunk) => Some(Ok(Fragment::try_from(chunk).expect("in its bounds"))),
+        Reply::Rejection(rejection) => Some(Err(rejection.reason())),
     }
 }
 
-async fn refusal(address: &str, request: FetchRequest) -> FetchRefusalReason {
-    let mut stream = ask(address, request).await;
-    let refused = next(&mut stream).await.expect("an answer").expect_err("refused");
+async fn rejection(address: &str, request: FetchRequest) -> FetchRejectionReason {
+    let mut stream = query(address, request).await;
+    let rejected = next(&mut stream).await.expect("an answer").expect_err("refused");
     assert!(next(&mut stream).await.is_none(), "a rejection ends the stream");
-    refused
+    rejected
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -130,11 +130,11 @@ async fn fetch_resumes_after_broken_connection() {
 async fn fetch_resumes_in_another_fetcher() {
     let pair = Pair::start().await;
     let (server, _, address) = serving(&pair, serve_limits()).await;
-    let mut stream = ask(&address, question(&pair).into()).await;
+    let mut stream = query(&address, probe(&pair).into()).await;
     let store = pair.receiver.driver.handle().snapshots();
     let mut staging = store.receive(&pair.manifest).expect("a staging");
-    let piece = next(&mut stream).await.expect("an answer").expect("a piece");
-    staging.write(piece.file, piece.offset, &piece.data, &piece.digest).expect("written");
+    let fragment = next(&mut stream).await.expect("an answer").expect("a piece");
+    staging.write(fragment.file, fragment.offset, &fragment.data, &fragment.digest).expect("written");
     drop((staging, stream));
     until("the stream is closed", || server.streams_open() == 0).await;
     let have = store.receive(&pair.manifest).expect("the same staging").next();
@@ -148,11 +148,11 @@ async fn fetch_resumes_in_another_fetcher() {
 async fn serve_makes_third_stream_wait() {
     let pair = Pair::start().await;
     let (server, reported, address) = serving(&pair, serve_limits()).await;
-    let request: FetchRequest = question(&pair).into();
-    let first = ask(&address, request.clone()).await;
-    let second = ask(&address, request.clone()).await;
+    let request: FetchRequest = probe(&pair).into();
+    let first = query(&address, request.clone()).await;
+    let second = query(&address, request.clone()).await;
     until("both streams are open", || server.streams_open() == 2).await;
-    assert_eq!(refusal(&address, request).await, FetchRefusalReason::Busy);
+    assert_eq!(rejection(&address, request).await, FetchRejectionReason::Busy);
     assert!(!reported.progress.lock().is_empty());
     let wire = BreakingProxy::to(address, u64::MAX).await;
     let (fetcher, fetched) = fetching(&pair, &wire.address, fetch_limits());
@@ -171,8 +171,8 @@ async fn serve_reports_waiting_receiver_as_alive() {
     let limits = ServeLimits { streams_max: 0, ..serve_limits() };
     let (_, reported, address) = serving(&pair, limits).await;
     for _ in 0..3 {
-        let refused = refusal(&address, question(&pair).into()).await;
-        assert_eq!(refused, FetchRefusalReason::Busy);
+        let rejected = rejection(&address, probe(&pair).into()).await;
+        assert_eq!(rejected, FetchRejectionReason::Busy);
     }
     let progress = reported.progress.lock().clone();
     // At most one progress report is sent per second, and three requests take only a moment.
@@ -185,13 +185,13 @@ async fn serve_closes_stream_of_stalled_receiver() {
     let pair = Pair::start().await;
     let limits = ServeLimits { stall_max: Duration::from_millis(50), ..serve_limits() };
     let (server, _, address) = serving(&pair, limits).await;
-    let mut stream = ask(&address, question(&pair).into()).await;
-    assert!(next(&mut stream).await.is_some_and(|piece| piece.is_ok()));
+    let mut stream = query(&address, probe(&pair).into()).await;
+    assert!(next(&mut stream).await.is_some_and(|fragment| fragment.is_ok()));
     until("the stream is closed", || server.streams_open() == 0).await;
     // The queued chunks still arrive, then the stream ends, long before the end of the snapshot.
     let mut bytes = 0;
-    while let Some(piece) = next(&mut stream).await {
-        bytes += piece.expect("a piece").data.len() as u64;
+    while let Some(fragment) = next(&mut stream).await {
+        bytes += fragment.expect("a piece").data.len() as u64;
     }
     assert!(bytes < pair.manifest.bytes(), "all of it came");
 }
@@ -200,28 +200,28 @@ async fn serve_closes_stream_of_stalled_receiver() {
 async fn serve_rejects_invalid_requests() {
     let pair = Pair::start().await;
     let (server, reported, address) = serving(&pair, serve_limits()).await;
-    let asked = question(&pair);
+    let requested = probe(&pair);
     let files = u32::try_from(pair.manifest.files.len()).expect("few");
     let wrong = [
-        (FetchInput { cluster: ClusterId([1; 16]), ..asked }, FetchRefusalReason::OtherCluster),
-        (FetchInput { store: UNKNOWN_PEER, ..asked }, FetchRefusalReason::UnknownStore),
-        (FetchInput { node: NodeId(9), ..asked }, FetchRefusalReason::UnknownStore),
-        (FetchInput { node: SENDER, ..asked }, FetchRefusalReason::UnknownStore),
-        (FetchInput { snapshot: [7; 16], ..asked }, FetchRefusalReason::UnknownSnapshot),
+        (FetchInput { cluster: ClusterId([1; 16]), ..requested }, FetchRejectionReason::OtherCluster),
+        (FetchInput { store: UNKNOWN_PEER, ..requested }, FetchRejectionReason::UnknownStore),
+        (FetchInput { node: NodeId(9), ..requested }, FetchRejectionReason::UnknownStore),
+        (FetchInput { node: SENDER, ..requested }, FetchRejectionReason::UnknownStore),
+        (FetchInput { snapshot: [7; 16], ..requested }, FetchRejectionReason::UnknownSnapshot),
     ];
     for (fetch, reason) in wrong {
-        assert_eq!(refusal(&address, fetch.into()).await, reason, "{fetch:?}");
+        assert_eq!(rejection(&address, fetch.into()).await, reason, "{fetch:?}");
     }
-    let mut malformed = FetchRequest::from(asked);
+    let mut malformed = FetchRequest::from(requested);
     malformed.store_id.clear();
-    assert_eq!(refusal(&address, malformed).await, FetchRefusalReason::Malformed);
+    assert_eq!(rejection(&address, malformed).await, FetchRejectionReason::Malformed);
     assert!(reported.progress.lock().is_empty(), "none of them is a sign of life");
     for (file, offset) in [(files, 0), (0, u64::MAX / 2)] {
-        let request = FetchInput { file, offset, ..asked }.into();
-        assert_eq!(refusal(&address, request).await, FetchRefusalReason::Unreadable);
+        let request = FetchInput { file, offset, ..requested }.into();
+        assert_eq!(rejection(&address, request).await, FetchRejectionReason::Unreadable);
     }
     server.close();
-    assert_eq!(refusal(&address, asked.into()).await, FetchRefusalReason::NotReady);
+    assert_eq!(rejection(&address, requested.into()).await, FetchRejectionReason::NotReady);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -230,7 +230,7 @@ async fn serve_closes_open_streams_on_shutdown() {
     // So slow that the second chunk would take minutes.
     let limits = ServeLimits { bytes_per_second: 64, ..serve_limits() };
     let (server, _, address) = serving(&pair, limits).await;
-    let mut stream = ask(&address, question(&pair).into()).await;
+    let mut stream = query(&address, probe(&pair).into()).await;
     until("the stream is open", || server.streams_open() == 1).await;
     server.close();
     assert!(next(&mut stream).await.is_none());
@@ -253,19 +253,19 @@ async fn fetch_fails_immediately_for_unknown_snapshot() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fetch_fails_on_corrupt_chunks_or_timeout() {
     let pair = Pair::start().await;
-    let (sender, address) = BadSender::listen(Behaviour::Damages).await;
+    let (sender, address) = BadSender::listen(Behaviour::Corruptions).await;
     let (fetcher, reported) = fetching(&pair, &address, fetch_limits());
     fetcher.fetch(wish(&pair.manifest));
     assert_eq!(reported.ends(1).await, [(SHARD, pair.manifest.id, false)]);
-    assert_eq!(sender.asked.lock().len(), 3);
+    assert_eq!(sender.requested.lock().len(), 3);
     let short = Duration::from_millis(50);
     let limits = FetchLimits { chunk_wait_max: short, silence_max: short, ..fetch_limits() };
-    for behaviour in [Behaviour::SaysNothing, Behaviour::Hangs] {
+    for behaviour in [Behaviour::Unresponsive, Behaviour::Hangs] {
         let (sender, address) = BadSender::listen(behaviour).await;
         let (fetcher, reported) = fetching(&pair, &address, limits);
         fetcher.fetch(wish(&pair.manifest));
         assert_eq!(reported.ends(1).await, [(SHARD, pair.manifest.id, false)], "{behaviour:?}");
-        assert!(!sender.asked.lock().is_empty());
+        assert!(!sender.requested.lock().is_empty());
     }
     // No server listens on this port.
     let (fetcher, reported) = fetching(&pair, "127.0.0.1:1", limits);
@@ -277,26 +277,26 @@ async fn fetch_fails_on_corrupt_chunks_or_timeout() {
 async fn keepalive_keeps_snapshots_and_reports_unknown_ones() {
     let pair = Pair::start().await;
     let (_, reported, address) = serving(&pair, serve_limits()).await;
-    let (Requester { cluster, node, store }, kept) = (pair.receiver.asking, pair.manifest.id);
+    let (Requester { cluster, node, store }, kept) = (pair.receiver.requesting, pair.manifest.id);
     let hold = HoldInput { cluster, node, store, snapshots: vec![kept.0, [7; 16]] };
     let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("an address");
     let mut client = SnapshotsClient::new(endpoint.connect().await.expect("connects"));
     let response =
         client.hold(HoldRequest::from(hold.clone())).await.expect("answers").into_inner();
-    assert_eq!((response.unknown_ids, response.refusal), (vec![vec![7; 16]], None));
+    assert_eq!((response.unknown_ids, response.rejection), (vec![vec![7; 16]], None));
     assert_eq!(*reported.progress.lock(), [(SHARD, kept)]);
     let too_many = vec![kept.0; HELD_MAX + 1];
     let wrong = [
         (
             HoldInput { cluster: ClusterId([1; 16]), ..hold.clone() },
-            FetchRefusalReason::OtherCluster,
+            FetchRejectionReason::OtherCluster,
         ),
-        (HoldInput { store: UNKNOWN_PEER, ..hold.clone() }, FetchRefusalReason::UnknownStore),
-        (HoldInput { snapshots: too_many, ..hold }, FetchRefusalReason::Malformed),
+        (HoldInput { store: UNKNOWN_PEER, ..hold.clone() }, FetchRejectionReason::UnknownStore),
+        (HoldInput { snapshots: too_many, ..hold }, FetchRejectionReason::Malformed),
     ];
     for (hold, reason) in wrong {
         let response = client.hold(HoldRequest::from(hold)).await.expect("answers").into_inner();
-        assert_eq!(response.refusal.expect("refused").reason(), reason);
+        assert_eq!(response.rejection.expect("refused").reason(), reason);
         assert!(response.unknown_ids.is_empty());
     }
     assert_eq!(reported.progress.lock().len(), 1, "none of those is a sign of life");
@@ -333,22 +333,22 @@ async fn fetch_prioritizes_system_shard_and_newest_request() {
     let (sender, address) = BadSender::listen(Behaviour::Hangs).await;
     let limits = FetchLimits { fetches_max: 1, ..fetch_limits() };
     let (fetcher, reported) = fetching(&pair, &address, limits);
-    let asked = || sender.asked.lock().iter().map(|id| id[0]).collect::<Vec<_>>();
+    let requested = || sender.requested.lock().iter().map(|id| id[0]).collect::<Vec<_>>();
     fetcher.fetch(wish(&variant(&pair.manifest, 5, 1)));
-    until("the first fetch is running", || asked() == [1]).await;
+    until("the first fetch is running", || requested() == [1]).await;
     for (shard, id) in [(7, 2), (0, 3), (5, 1), (7, 4)] {
         fetcher.fetch(wish(&variant(&pair.manifest, shard, id)));
     }
     assert_eq!(fetcher.running(), 1);
     // A newer snapshot for the shard in progress replaces the current fetch, and waits behind `_system`.
     fetcher.fetch(wish(&variant(&pair.manifest, 5, 6)));
-    until("`_system` is fetched next", || asked() == [1, 3]).await;
+    until("`_system` is fetched next", || requested() == [1, 3]).await;
     fetcher.fetch(wish(&variant(&pair.manifest, 0, 7)));
-    until("the newer `_system` snapshot is next", || asked() == [1, 3, 7]).await;
+    until("the newer `_system` snapshot is next", || requested() == [1, 3, 7]).await;
     fetcher.close();
     until("nothing runs any more", || fetcher.running() == 0).await;
     fetcher.fetch(wish(&variant(&pair.manifest, 9, 9)));
-    assert_eq!((fetcher.running(), asked()), (0, vec![1, 3, 7]));
+    assert_eq!((fetcher.running(), requested()), (0, vec![1, 3, 7]));
     assert!(
         reported.fetched.lock().is_empty(),
         "what was replaced or stopped has no end to tell of"
@@ -361,7 +361,7 @@ async fn fetch_waits_until_fetcher_is_attached() {
     let pair = Pair::start().await;
     let (_, _, address) = serving(&pair, serve_limits()).await;
     let fetcher = Fetcher::new(
-        pair.receiver.asking,
+        pair.receiver.requesting,
         pair.resolver(&address),
         fetch_limits(),
         MemberPass::default(),

@@ -19,7 +19,7 @@ use super::super::raw_call::{self, Line};
 use super::super::unknown_peers::{self, join_with_random_name, try_probe};
 use super::MIB;
 use super::attacker::{
-    ANSWER_TIME_MAX, Broken, Crowd, ELSEWHERE, GREETING, HeldBodies, PARTIAL_HTTP_REQUEST,
+    REPLY_TIMEOUT, Broken, Crowd, ELSEWHERE, GREETING, HeldBodies, PARTIAL_HTTP_REQUEST,
     UnreadResponses, bomb, forged_token, status_of,
 };
 use super::honest::HonestClient;
@@ -128,18 +128,18 @@ impl Attack {
                 for bytes in [20_000, 60_000, 100_000] {
                     let much = "a".repeat(bytes);
                     let headers = [("x-much", much.as_str())];
-                    let (answer, _body) =
+                    let (reply, _body) =
                         attacker.begin("/ledger.v1.Ledger/GetServerInfo", &headers).await?;
                     // The last one gets no gRPC response.
-                    answer.await?;
+                    reply.await?;
                 }
             }
             Attack::ForgedForwarding => pose_as_forwarder(on).await?,
-            Attack::Joins => timeout(ANSWER_TIME_MAX, join_without_credentials(on)).await??,
+            Attack::Joins => timeout(REPLY_TIMEOUT, join_without_credentials(on)).await??,
             Attack::VaultsThatDoNotExist => {
-                timeout(ANSWER_TIME_MAX, query_missing_vaults(on)).await??
+                timeout(REPLY_TIMEOUT, query_missing_vaults(on)).await??
             }
-            Attack::UnknownPeers => timeout(ANSWER_TIME_MAX, name_addresses(on)).await??,
+            Attack::UnknownPeers => timeout(REPLY_TIMEOUT, name_addresses(on)).await??,
         }
         Ok(())
     }
@@ -155,9 +155,9 @@ async fn join_without_credentials(on: &Victim) -> Result<(), Broken> {
 /// Queries vaults that do not exist, and waits for all requests to finish.
 async fn query_missing_vaults(on: &Victim) -> Result<(), Broken> {
     let node = Node::from(ELSEWHERE, &on.grpc.to_string());
-    let mut asking =
+    let mut requesting =
         request_cosignatures_for_missing_vaults(&node, &Default::default(), FEW as u64).await?;
-    while asking.join_next().await.is_some() {}
+    while requesting.join_next().await.is_some() {}
     Ok(())
 }
 
@@ -185,10 +185,10 @@ async fn pose_as_forwarder(on: &Victim) -> Result<(), Broken> {
     let headers = [("ledger-forwarded", "1"), ("ledger-forwarded-by", pass.as_str())];
     let mut ended = JoinSet::new();
     for _ in 0..FEW {
-        let (answer, mut body) = attacker.begin("/ledger.v1.WriteService/Write", &headers).await?;
+        let (reply, mut body) = attacker.begin("/ledger.v1.WriteService/Write", &headers).await?;
         // The server may have rejected the request already.
         let _ = body.send_data(on.write.clone(), true);
-        ended.spawn(status_of(answer));
+        ended.spawn(status_of(reply));
     }
     while let Some(status) = ended.join_next().await {
         status??;

@@ -24,7 +24,7 @@ pub(crate) const PARTIAL_HTTP_REQUEST: &[u8] = b"GET /metrics HTTP/1.1\r\nx:";
 /// Source address of attacks. All of 127.0.0.0/8 is this machine.
 pub(crate) const ELSEWHERE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 66);
 /// Timeout for an expected response.
-pub(crate) const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
+pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why an attack ended early: for example, the server closed the connection.
 pub(crate) type Broken = Box<dyn std::error::Error + Send + Sync>;
@@ -32,16 +32,16 @@ pub(crate) type Broken = Box<dyn std::error::Error + Send + Sync>;
 impl Line {
     /// Sends one compressed message and returns the response status.
     pub(crate) async fn send_packed(&self, path: &str, packed: Bytes) -> Result<Status, Broken> {
-        let (answer, mut body) = self.begin(path, &[("grpc-encoding", "gzip")]).await?;
+        let (reply, mut body) = self.begin(path, &[("grpc-encoding", "gzip")]).await?;
         // The server may have rejected the request already.
         let _ = body.send_data(packed, true);
-        status_of(answer).await
+        status_of(reply).await
     }
 }
 
 /// The final status of a request. Fails if the connection broke or the response timed out.
-pub(crate) async fn status_of(answer: ResponseFuture) -> Result<Status, Broken> {
-    let (head, body) = tokio::time::timeout(ANSWER_TIME_MAX, answer).await??.into_parts();
+pub(crate) async fn status_of(reply: ResponseFuture) -> Result<Status, Broken> {
+    let (head, body) = tokio::time::timeout(REPLY_TIMEOUT, reply).await??.into_parts();
     match Status::from_header_map(&head.headers) {
         Some(status) => Ok(status),
         None => end_of(body).await,
@@ -51,7 +51,7 @@ pub(crate) async fn status_of(answer: ResponseFuture) -> Result<Status, Broken> 
 /// Reads the rest of a response and returns its status. Unread responses on the same connection may occupy its whole
 /// flow-control window; drop them first.
 pub(crate) async fn end_of(mut body: RecvStream) -> Result<Status, Broken> {
-    let status = tokio::time::timeout(ANSWER_TIME_MAX, rest_of(&mut body)).await??;
+    let status = tokio::time::timeout(REPLY_TIMEOUT, rest_of(&mut body)).await??;
     Ok(status.ok_or("the response ended without a status")?)
 }
 
@@ -94,10 +94,10 @@ impl HeldBodies {
         let frame = frame.freeze();
         let (mut ended, mut bodies) = (JoinSet::new(), Vec::new());
         for _ in 0..count {
-            let (answer, mut body) = line.begin(path, &[]).await?;
+            let (reply, mut body) = line.begin(path, &[]).await?;
             // Sent as flow control allows.
             let _ = body.send_data(frame.clone(), false);
-            ended.spawn(status_of(answer));
+            ended.spawn(status_of(reply));
             bodies.push(body);
         }
         Ok(HeldBodies { ended, _bodies: bodies, _line: line })
@@ -108,7 +108,7 @@ impl HeldBodies {
 pub(crate) struct UnreadResponses {
     /// Response bodies that have started to arrive.
     pub(crate) bodies: Vec<RecvStream>,
-    pub(crate) refused: Vec<Status>,
+    pub(crate) rejected: Vec<Status>,
     _line: Line,
 }
 
@@ -121,17 +121,17 @@ impl UnreadResponses {
         count: usize,
     ) -> Result<UnreadResponses, Broken> {
         let line = Line::open_from(to, ELSEWHERE).await?;
-        let (mut bodies, mut refused) = (Vec::new(), Vec::new());
+        let (mut bodies, mut rejected) = (Vec::new(), Vec::new());
         for _ in 0..count {
-            let (answer, mut body) = line.begin(path, &[]).await?;
+            let (reply, mut body) = line.begin(path, &[]).await?;
             let _ = body.send_data(frame(message), true);
-            let (head, body) = answer.await?.into_parts();
+            let (head, body) = reply.await?.into_parts();
             match Status::from_header_map(&head.headers) {
-                Some(status) => refused.push(status),
+                Some(status) => rejected.push(status),
                 None => bodies.push(body),
             }
         }
-        Ok(UnreadResponses { bodies, refused, _line: line })
+        Ok(UnreadResponses { bodies, rejected, _line: line })
     }
 }
 

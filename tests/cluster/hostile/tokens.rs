@@ -90,7 +90,7 @@ async fn metadata_list_page(node: &Node, of: &str, token: &[u8]) -> Result<Vec<u
 }
 
 /// The token with each byte changed in two ways, truncated at each byte, and with bytes appended.
-fn damaged(token: &[u8], is_text: bool) -> Vec<Vec<u8>> {
+fn corrupt(token: &[u8], is_text: bool) -> Vec<Vec<u8>> {
     let mut all = Vec::new();
     for at in 0..token.len() {
         let other = if token[at] == b'A' { b'B' } else { b'A' };
@@ -135,7 +135,7 @@ async fn page_token_is_rejected_after_any_modification() {
         let token = page(&node, vault, of, b"").await.unwrap();
         assert!(!token.is_empty(), "{of:?} has one page only");
         page(&node, vault, of, &token).await.unwrap();
-        for changed in damaged(&token, is_text(of)) {
+        for changed in corrupt(&token, is_text(of)) {
             is_rejected(&node, vault, of, &changed).await;
         }
         tokens.push((of, token));

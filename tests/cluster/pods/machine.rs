@@ -36,8 +36,8 @@ pub(super) struct Pod {
 
 fn run(line: &str) {
     let output = Command::new("sh").args(["-ec", line]).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{line}: {} {said}", output.status);
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{line}: {} {printed}", output.status);
 }
 
 impl Machine {
@@ -49,7 +49,7 @@ impl Machine {
         // Bind now, so that the DNS server is up before the first pod starts.
         let socket = std::net::UdpSocket::bind((NAME_SERVER, 53)).unwrap();
         socket.set_nonblocking(true).unwrap();
-        tokio::spawn(answer_names(UdpSocket::from_std(socket).unwrap(), machine.names.clone()));
+        tokio::spawn(reply_names(UdpSocket::from_std(socket).unwrap(), machine.names.clone()));
         machine
     }
 
@@ -88,7 +88,7 @@ impl Machine {
             // The script replaces the environment by the manifest's.
             data_dir: PathBuf::new(),
             peers: Vec::new(),
-            founders: 0,
+            initial_members: 0,
             environment: Vec::new(),
             log_file: root.with_extension("log"),
         };
@@ -221,10 +221,10 @@ impl Pod {
     pub(super) fn try_exec(&self, line: &str) -> Result<String, String> {
         let output = self.command(line).output().unwrap();
         let complaint = String::from_utf8_lossy(&output.stderr);
-        let said = String::from_utf8_lossy(&output.stdout).into_owned();
+        let printed = String::from_utf8_lossy(&output.stdout).into_owned();
         match output.status.success() {
-            true => Ok(said),
-            false => Err(format!("{line}: {}\n{said}\n{complaint}", output.status)),
+            true => Ok(printed),
+            false => Err(format!("{line}: {}\n{printed}\n{complaint}", output.status)),
         }
     }
 
@@ -239,48 +239,48 @@ impl Pod {
 }
 
 async fn probe(address: SocketAddr, path: &str) -> Result<(), String> {
-    let ask = async {
+    let query = async {
         let mut stream = TcpStream::connect(address).await?;
         let request = format!("GET {path} HTTP/1.0\r\nhost: {address}\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await?;
-        std::io::Result::Ok(answer)
+        let mut reply = String::new();
+        stream.read_to_string(&mut reply).await?;
+        std::io::Result::Ok(reply)
     };
-    let answer = ask.await.map_err(|error| error.to_string())?;
-    if answer.split(' ').nth(1) == Some("200") { Ok(()) } else { Err(answer) }
+    let reply = query.await.map_err(|error| error.to_string())?;
+    if reply.split(' ').nth(1) == Some("200") { Ok(()) } else { Err(reply) }
 }
 
 /// Serves DNS address queries like the cluster DNS, returning all addresses of a headless service.
-async fn answer_names(socket: UdpSocket, names: Names) {
+async fn reply_names(socket: UdpSocket, names: Names) {
     let mut packet = [0; 512];
     while let Ok((length, from)) = socket.recv_from(&mut packet).await {
-        let answer = answer(&packet[..length], &names.lock().unwrap());
+        let reply = reply(&packet[..length], &names.lock().unwrap());
         // The resolver retries if a response is lost.
-        let _ = socket.send_to(&answer, from).await;
+        let _ = socket.send_to(&reply, from).await;
     }
 }
 
 /// Builds the response to one DNS query (RFC 1035, section 4).
-fn answer(question: &[u8], names: &BTreeMap<String, Vec<Ipv4Addr>>) -> Vec<u8> {
+fn reply(probe: &[u8], names: &BTreeMap<String, Vec<Ipv4Addr>>) -> Vec<u8> {
     let (mut labels, mut at) = (Vec::new(), 12);
-    while question[at] != 0 {
-        let end = at + 1 + usize::from(question[at]);
-        labels.push(String::from_utf8_lossy(&question[at + 1..end]).to_lowercase());
+    while probe[at] != 0 {
+        let end = at + 1 + usize::from(probe[at]);
+        labels.push(String::from_utf8_lossy(&probe[at + 1..end]).to_lowercase());
         at = end;
     }
     let end = at + 5;
-    let is_address = question[at + 1..at + 3] == [0, 1];
+    let is_address = probe[at + 1..at + 3] == [0, 1];
     let found = names.get(&labels.join("."));
     let addresses = found.filter(|_| is_address).map_or(&[][..], Vec::as_slice);
     let code = if found.is_some() { 0 } else { 3 };
     let count = u8::try_from(addresses.len()).unwrap();
-    let mut answer = [&question[..2], &[0x85, 0x80 | code, 0, 1, 0, count, 0, 0, 0, 0]].concat();
-    answer.extend(&question[12..end]);
+    let mut reply = [&probe[..2], &[0x85, 0x80 | code, 0, 1, 0, count, 0, 0, 0, 0]].concat();
+    reply.extend(&probe[12..end]);
     for address in addresses {
         // A pointer to the queried name, type A, class IN, a TTL of one second, and four bytes of data.
-        answer.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 1, 0, 4]);
-        answer.extend(address.octets());
+        reply.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 1, 0, 4]);
+        reply.extend(address.octets());
     }
-    answer
+    reply
 }

@@ -1,6 +1,6 @@
 //! Audit reports, in JSON and human-readable form. `docs/client/verification.md` describes the fields.
 
-use ledger_client::audit::{Audit, AuditFinding, Obstacle, ReplicaReport, Signer};
+use ledger_client::audit::{Audit, AuditFinding, Blocker, ReplicaReport, Signer};
 use ledger_proof::{BlockHeader, Recovery};
 use serde::Serialize;
 
@@ -151,7 +151,7 @@ impl Report {
             replicas: audit.replicas().iter().map(Replica::of).collect(),
             recoveries: recoveries.collect(),
             findings: audit.findings().iter().map(Finding::of).collect(),
-            blockers: audit.obstacles().iter().map(Blocker::of).collect(),
+            blockers: audit.blockers().iter().map(Blocker::of).collect(),
         }
     }
 }
@@ -204,8 +204,8 @@ impl Finding {
 }
 
 impl Blocker {
-    pub(super) fn of(obstacle: &Obstacle) -> Blocker {
-        Blocker { node: obstacle.node.clone(), message: obstacle.message.clone() }
+    pub(super) fn of(blocker: &Blocker) -> Blocker {
+        Blocker { node: blocker.node.clone(), message: blocker.message.clone() }
     }
 }
 
@@ -256,7 +256,7 @@ pub(super) fn show(format: Format, audit: &Audit, report: &Report) {
         let (name, kind) = (finding.kind.name(), &finding.kind);
         stdio::line(&[format!("FINDING {node}{height} {name}: {kind}")]);
     }
-    for obstacle in audit.obstacles() {
-        stdio::line(&[format!("NOT CHECKED {obstacle}")]);
+    for blocker in audit.blockers() {
+        stdio::line(&[format!("NOT CHECKED {blocker}")]);
     }
 }

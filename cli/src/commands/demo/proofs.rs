@@ -64,8 +64,8 @@ pub(super) async fn run(
 
     let mut times = Vec::with_capacity(CHECKS);
     for _ in 0..CHECKS {
-        let answer = client.verified_get(vault, std::slice::from_ref(&key), options).await?;
-        times.push(answer.check_time);
+        let reply = client.verified_get(vault, std::slice::from_ref(&key), options).await?;
+        times.push(reply.check_time);
     }
     times.sort_unstable();
     Ok(ProofsReport {
@@ -75,8 +75,8 @@ pub(super) async fn run(
     })
 }
 
-fn expect(answer: &VerifiedGet, present: bool, what: &str) -> Result<(), Failure> {
-    let found = match answer.values() {
+fn expect(reply: &VerifiedGet, present: bool, what: &str) -> Result<(), Failure> {
+    let found = match reply.values() {
         [VerifiedValue::Present { .. }] if present => return Ok(()),
         [VerifiedValue::Absent] if !present => return Ok(()),
         [VerifiedValue::Present { .. }] => "present",
@@ -87,8 +87,8 @@ fn expect(answer: &VerifiedGet, present: bool, what: &str) -> Result<(), Failure
 }
 
 /// Prints the client's checks, in their order.
-fn print_checks(answer: &VerifiedGet, bundle: &TrustBundle, narrator: &mut Narrator) {
-    let block = &answer.proved.block;
+fn print_checks(reply: &VerifiedGet, bundle: &TrustBundle, narrator: &mut Narrator) {
+    let block = &reply.proved.block;
     let checkpoint = &block.checkpoint;
     let (header, size) = (&block.header, checkpoint.size);
     narrator.held(format_args!("the signed checkpoint belongs to the log {}", checkpoint.origin));
@@ -108,7 +108,7 @@ fn print_checks(answer: &VerifiedGet, bundle: &TrustBundle, narrator: &mut Narra
         &root[..16],
         header.state_keys
     ));
-    if let [VerifiedValue::Present { record, .. }] = answer.values() {
+    if let [VerifiedValue::Present { record, .. }] = reply.values() {
         narrator.held(format_args!(
             "the value matches its commitment; the record was created in block {}",
             record.created_height
@@ -117,10 +117,10 @@ fn print_checks(answer: &VerifiedGet, bundle: &TrustBundle, narrator: &mut Narra
     narrator.held("the client stored the checkpoint on disk before it returned the result");
     narrator.fact(format_args!(
         "{} bytes (checkpoint {}, header {HEADER_LEN}, paths and record {}), checked in {}",
-        answer.proof_bytes,
+        reply.proof_bytes,
         checkpoint.note.len(),
-        answer.proof_bytes.saturating_sub(checkpoint.note.len() + HEADER_LEN),
-        milliseconds(answer.check_time)
+        reply.proof_bytes.saturating_sub(checkpoint.note.len() + HEADER_LEN),
+        milliseconds(reply.check_time)
     ));
 }
 

@@ -37,8 +37,8 @@ pub(super) async fn run(options: &RemoveOptions, global: &GlobalOptions) -> Resu
         let mover = Mover { client: &client, pause: &options.pause, format: global.format() };
         mover.move_all(&vaults, ShardId(into.into())).await?;
     }
-    if let Some(obstacle) = client.remove_shard(shard).await? {
-        return Err(Failure::failed(obstacle));
+    if let Some(blocker) = client.remove_shard(shard).await? {
+        return Err(Failure::failed(blocker));
     }
     let json = RemovedShard { shard: shard.0, moved_vaults: vaults.len() };
     let text = format!("removed shard {shard}; {} vaults moved", vaults.len());

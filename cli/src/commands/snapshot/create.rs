@@ -182,7 +182,7 @@ async fn proofs(
 fn entity<E: SystemEntity>(proof: &VerifiedGet, place: usize) -> Result<E, Failure> {
     match proof.values().get(place) {
         Some(VerifiedValue::Present { value, .. }) => {
-            E::decode(value).map_err(|error| Failure::refused(format!("{}: {error}", E::KIND)))
+            E::decode(value).map_err(|error| Failure::rejected(format!("{}: {error}", E::KIND)))
         }
         _ => Err(Failure::failed(format!("the {} is missing", E::KIND))),
     }

@@ -59,7 +59,7 @@ async fn live_vaults(
     while let Some(items) = pages.next_page().await? {
         for item in items {
             let VaultEntity { vault, state, .. } =
-                VaultEntity::decode(&item.value).map_err(Failure::refused)?;
+                VaultEntity::decode(&item.value).map_err(Failure::rejected)?;
             let is_creating = state == VaultState::Creating;
             // A namespace exists before its vault 0 is active.
             let is_live = state == VaultState::Active || is_creating && vault.vault == VaultId(0);

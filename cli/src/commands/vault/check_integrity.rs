@@ -82,7 +82,7 @@ pub(crate) async fn run(
     match (count(true), count(false)) {
         (0, 0) => Err(Failure::failed("no node could check the vault")),
         (_, 0) => Ok(()),
-        (_, bad) => Err(Failure::refused(format!("{bad} replicas failed the integrity check"))),
+        (_, bad) => Err(Failure::rejected(format!("{bad} replicas failed the integrity check"))),
     }
 }
 

@@ -51,16 +51,16 @@ pub(crate) async fn run(options: &MoveOptions, global: &GlobalOptions) -> Result
     if options.wait {
         moved = mover.follow(&vaults, wanted, moved).await?;
     }
-    let VaultMove { shard, owner_epoch, duration_ms, obstacle, steps } = &moved;
-    let text = match obstacle {
+    let VaultMove { shard, owner_epoch, duration_ms, reason, steps } = &moved;
+    let text = match reason {
         _ if !steps.is_empty() && options.dry_run => {
             format!("would move to {wanted}, with two pauses of about {duration_ms} ms:")
         }
-        Some(obstacle) if !steps.is_empty() => {
-            format!("moving to {wanted}, blocked: {obstacle}; remaining steps:")
+        Some(reason) if !steps.is_empty() => {
+            format!("moving to {wanted}, blocked: {reason}; remaining steps:")
         }
         None if !steps.is_empty() => format!("moving to {wanted}; remaining steps:"),
-        Some(obstacle) => format!("stays on {shard}: {obstacle}"),
+        Some(reason) => format!("stays on {shard}: {reason}"),
         None if options.dry_run => {
             format!("would move to {wanted}, with a pause of {duration_ms} ms")
         }
@@ -74,12 +74,12 @@ pub(crate) async fn run(options: &MoveOptions, global: &GlobalOptions) -> Result
         shard: shard.0,
         owner_epoch: *owner_epoch,
         duration_ms: *duration_ms,
-        blocker: obstacle.as_deref(),
+        blocker: reason.as_deref(),
         steps,
         dry_run: options.dry_run,
     };
     output::lines(global.format(), &lines, &json);
-    match obstacle {
+    match reason {
         Some(_) if steps.is_empty() => Err(Failure::failed("failed to move the vaults")),
         _ => Ok(()),
     }

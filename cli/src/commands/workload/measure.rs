@@ -32,7 +32,7 @@ struct Counts {
     requests: u64,
     operations: u64,
     errors: BTreeMap<String, u64>,
-    refused: u64,
+    rejected: u64,
     /// Time of the last successful request on each vault.
     last_success: Vec<Instant>,
     /// Longest time without a success on any vault.
@@ -56,7 +56,7 @@ impl Measurement {
             requests: 0,
             operations: 0,
             errors: BTreeMap::new(),
-            refused: 0,
+            rejected: 0,
             last_success: vec![begin; vaults],
             longest_gap: Duration::ZERO,
         };
@@ -92,7 +92,7 @@ impl Measurement {
                 counts.last_success[vault] = now;
             }
             Err(error) => {
-                counts.refused += u64::from(error.is_verification_failure());
+                counts.rejected += u64::from(error.is_verification_failure());
                 *counts.errors.entry(kind(&error)).or_default() += 1;
             }
         }
@@ -137,7 +137,7 @@ impl Measurement {
             longest_vault_gap_ms: to_float(micros(counts.longest_gap(self.end))) / 1000.0,
             errors: counts.errors.clone(),
             errors_total: counts.errors.values().sum(),
-            refused: counts.refused,
+            rejected: counts.rejected,
         }
     }
 }
@@ -165,7 +165,7 @@ pub(crate) struct Report {
     errors_total: u64,
     /// Responses that failed verification.
     #[serde(skip)]
-    refused: u64,
+    rejected: u64,
 }
 
 #[derive(Serialize)]
@@ -194,10 +194,10 @@ impl Report {
 
     /// Fails if no request succeeded, or if a response failed verification.
     pub(crate) fn outcome(&self) -> Result<(), Failure> {
-        if self.refused > 0 {
-            return Err(Failure::refused(format!(
+        if self.rejected > 0 {
+            return Err(Failure::rejected(format!(
                 "{} workload responses failed verification",
-                self.refused
+                self.rejected
             )));
         }
         if self.requests == 0 {

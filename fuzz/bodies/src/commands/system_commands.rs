@@ -8,7 +8,7 @@ use ledger_proof::system_entity::{
 };
 use ledger_shard_core::command::CommandKind;
 use ledger_shard_core::command::adopt_vault::ReleasedTip;
-use ledger_shard_core::command::system::hand_over::{VaultMoveEntity, vault_move_key};
+use ledger_shard_core::command::system::vault_move::{VaultMoveEntity, vault_move_key};
 use ledger_shard_core::command::system::*;
 use ledger_shard_core::entry::{Command, FEATURE_LEVEL};
 use ledger_types::access::{AccessScope, IDENTITY_BYTES_MAX, Role};
@@ -56,16 +56,16 @@ fn propose(node: &mut Node, command: &SystemCommand) {
     node.propose(ShardId::SYSTEM, command);
 }
 
-fn cluster(founders: u8, founded_at_ns: u64, threshold: Threshold) -> BootstrapCluster {
+fn cluster(initial_members: u8, bootstrapped_at_ns: u64, threshold: Threshold) -> BootstrapCluster {
     BootstrapCluster {
         cluster: ClusterId([1; 16]),
-        founded_at_ns,
+        bootstrapped_at_ns,
         feature_level: FEATURE_LEVEL.into(),
         replication_factor: 3,
         data_shards: 2,
         threshold,
         domain: "a.ledger".to_owned(),
-        founders: (1..=founders).map(|number| registration(number, number)).collect(),
+        initial_members: (1..=initial_members).map(|number| registration(number, number)).collect(),
     }
 }
 
@@ -138,8 +138,8 @@ impl Generator<'_, '_> {
         match self.choices.below(12) {
             0 => {
                 let threshold = self.choices.of(&[Threshold::Majority, Threshold::Fixed(2)]);
-                let (founders, time_ns) = (self.choices.below(8), self.choices.near(0));
-                SystemCommand::BootstrapCluster(cluster(founders, time_ns, threshold))
+                let (initial_members, time_ns) = (self.choices.below(8), self.choices.near(0));
+                SystemCommand::BootstrapCluster(cluster(initial_members, time_ns, threshold))
             }
             1..=4 => {
                 let (name, store) = (1 + self.choices.below(5), 1 + self.choices.below(9));

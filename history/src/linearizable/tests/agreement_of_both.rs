@@ -72,8 +72,8 @@ fn run(plans: &[Plan]) -> Vec<Operation> {
         let outcome = match plan.reported {
             0 => Outcome::Failed,
             _ if is_reported => {
-                let answer = register(&call, &mut held);
-                Outcome::Done { returned_ns: plan.began + plan.lasts, answer }
+                let reply = register(&call, &mut held);
+                Outcome::Done { returned_ns: plan.began + plan.lasts, reply }
             }
             _ => {
                 if !is_dropped {
@@ -89,18 +89,18 @@ fn run(plans: &[Plan]) -> Vec<Operation> {
 }
 
 /// A register. The heights that it returns do not matter.
-fn register(call: &Call, held: &mut Option<Vec<u8>>) -> Answer {
+fn register(call: &Call, held: &mut Option<Vec<u8>>) -> Reply {
     let then = match call {
-        Call::Read => return Answer::Value(held.clone()),
-        Call::Create(_) if held.is_some() => return Answer::ConditionFailed,
+        Call::Read => return Reply::Value(held.clone()),
+        Call::Create(_) if held.is_some() => return Reply::ConditionFailed,
         Call::Replace { expected, .. } if held.as_ref() != Some(expected) => {
-            return Answer::ConditionFailed;
+            return Reply::ConditionFailed;
         }
         Call::Delete => None,
         Call::Set(value) | Call::Create(value) | Call::Replace { value, .. } => Some(value.clone()),
     };
     *held = then;
-    Answer::Written { height: 1 }
+    Reply::Written { height: 1 }
 }
 
 /// Falsifies one record but leaves it well formed.
@@ -112,13 +112,13 @@ fn falsify(operations: &mut [Operation], lie: &Lie) {
     let operation = lie.operation.get_mut(operations);
     let is_conditional = matches!(operation.call, Call::Create(_) | Call::Replace { .. });
     match (&mut operation.outcome, lie.how) {
-        (Outcome::Done { answer: Answer::Value(seen), .. }, 0..=2) => {
+        (Outcome::Done { reply: Reply::Value(seen), .. }, 0..=2) => {
             *seen = Some(lie.by.index(count + 2)).filter(|n| *n <= count).map(value);
         }
-        (Outcome::Done { answer, .. }, 0..=2) if is_conditional => {
-            *answer = match answer {
-                Answer::ConditionFailed => Answer::Written { height: 1 },
-                _ => Answer::ConditionFailed,
+        (Outcome::Done { reply, .. }, 0..=2) if is_conditional => {
+            *reply = match reply {
+                Reply::ConditionFailed => Reply::Written { height: 1 },
+                _ => Reply::ConditionFailed,
             };
         }
         (Outcome::Done { returned_ns, .. }, 3) => {

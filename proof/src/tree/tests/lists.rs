@@ -252,7 +252,7 @@ fn list_proof_fails_on_mismatched_rows() {
     let keys = replica.rows.records.keys().filter(|key| key.starts_with(&prefix));
     let keys: Vec<Vec<u8>> = keys.cloned().collect();
     assert!(keys.len() > 100, "{} keys are in many buckets", keys.len());
-    let damages: [fn(&mut Rows, &Vec<u8>); 4] = [
+    let corruptions: [fn(&mut Rows, &Vec<u8>); 4] = [
         |rows, key| rows.records.get_mut(key).unwrap()[60] ^= 1,
         |rows, key| rows.records.get_mut(key).unwrap()[0] = 9,
         |rows, key| assert!(rows.records.remove(key).is_some()),
@@ -261,9 +261,9 @@ fn list_proof_fails_on_mismatched_rows() {
         },
     ];
     for (number, key) in keys[..keys.len() - 2].iter().enumerate().step_by(5) {
-        for (kind, damage) in damages.iter().enumerate() {
+        for (kind, corruption) in corruptions.iter().enumerate() {
             let mut rows = replica.rows.clone();
-            damage(&mut rows, key);
+            corruption(&mut rows, key);
             for items in [ALL.items, keys.len() - 1, number + 1] {
                 let limits = ListLimits { items, ..ALL };
                 let mut tree = StateTree::open(&replica.anchor);

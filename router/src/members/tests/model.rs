@@ -54,7 +54,7 @@ impl Model {
     fn new(id: u64, voters: u64) -> Model {
         let nodes: Vec<u64> = (1..=voters).collect();
         let entity = shard(id, &nodes);
-        let founders: Vec<ReplicaId> = entity.replicas.iter().map(|one| one.replica_id).collect();
+        let initial_members: Vec<ReplicaId> = entity.replicas.iter().map(|one| one.replica_id).collect();
         let member = |id: &ReplicaId| Progress {
             replica_id: *id,
             matched: 1000,
@@ -62,12 +62,12 @@ impl Model {
             awaits_snapshot: false,
         };
         let view = ShardView {
-            leader: founders[0],
-            voters: founders.clone(),
+            leader: initial_members[0],
+            voters: initial_members.clone(),
             is_conf_durable: true,
             first_index: 6,
             last_index: 1000,
-            progress: founders[1..].iter().map(member).collect(),
+            progress: initial_members[1..].iter().map(member).collect(),
             ..ShardView::default()
         };
         let (history, buried) = (vec![entity], BTreeSet::new());

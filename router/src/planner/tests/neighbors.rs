@@ -51,9 +51,9 @@ fn transit_shard_stays_on_draining_node_while_held() {
 
 /// Returns the blockers of the plan, and checks that shard 3 is not moved.
 fn waits(cluster: &Cluster) -> Vec<PlanBlocker> {
-    let Plan { changes, obstacles, .. } = cluster.plan();
+    let Plan { changes, blockers, .. } = cluster.plan();
     assert!(changes.iter().all(|change| change.shard != ShardId(3)), "{:?}", written(&changes));
-    obstacles
+    blockers
 }
 
 #[test]

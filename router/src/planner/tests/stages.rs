@@ -5,7 +5,7 @@ use super::*;
 const MIB: u64 = 1 << 20;
 
 /// `_system` and eight data shards on nodes 1 to 3, right after bootstrap.
-fn founded() -> Cluster {
+fn bootstrapped() -> Cluster {
     let mut cluster = Cluster::new(&["", "", ""]);
     for shard in 0..9 {
         let nodes = [[1, 2, 3], [2, 3, 1], [3, 1, 2]][shard % 3];
@@ -16,7 +16,7 @@ fn founded() -> Cluster {
 
 /// The bootstrapped three-node cluster after all cooldowns have passed.
 fn three_nodes() -> Cluster {
-    let mut cluster = founded();
+    let mut cluster = bootstrapped();
     cluster.wait(700);
     cluster
 }
@@ -24,8 +24,8 @@ fn three_nodes() -> Cluster {
 #[test]
 fn balanced_cluster_is_left_unchanged() {
     let cluster = three_nodes();
-    let Plan { changes, preferred, obstacles, .. } = cluster.plan();
-    assert_eq!((changes, obstacles), (Vec::new(), Vec::new()));
+    let Plan { changes, preferred, blockers, .. } = cluster.plan();
+    assert_eq!((changes, blockers), (Vec::new(), Vec::new()));
     let preferred: BTreeMap<ShardId, NodeId> =
         preferred.into_iter().map(|(shard, voter)| (shard, voter.node)).collect();
     assert_eq!(preferred, cluster.leaders);
@@ -48,7 +48,7 @@ fn new_node_gets_leaders_and_two_replicas_at_a_time() {
 
 #[test]
 fn new_cluster_rebalances_without_cooldown() {
-    let mut cluster = founded();
+    let mut cluster = bootstrapped();
     cluster.wait(15);
     cluster.add_node("");
     cluster.wait(75);
@@ -98,7 +98,7 @@ fn lost_replica_stays_without_spare_node() {
     let plan = cluster.plan();
     assert_eq!(plan.changes, []);
     assert_eq!(
-        plan.obstacles[1],
+        plan.blockers[1],
         PlanBlocker::NoEligibleNode { shard: ShardId(1), nodes: 2, full: 0 }
     );
 }
@@ -114,14 +114,14 @@ fn lost_zone_or_many_lost_nodes_need_operator_confirmation() {
     cluster.down.extend([NodeId(1), NodeId(2)]);
     cluster.wait(1000);
     let silent = PlanBlocker::UnresponsiveZone { zone: "a".to_owned() };
-    assert_eq!((cluster.plan().changes, cluster.plan().obstacles), (vec![], vec![silent]));
+    assert_eq!((cluster.plan().changes, cluster.plan().blockers), (vec![], vec![silent]));
     cluster.settings.confirmed_lost.extend([NodeId(1), NodeId(2)]);
     assert!(!cluster.plan().changes.is_empty());
     cluster.settings.confirmed_lost.clear();
     cluster.down.insert(NodeId(5));
     cluster.wait(1000);
     let many = PlanBlocker::ManyUnresponsiveNodes { silent: 3, max: 2 };
-    assert_eq!((cluster.plan().changes, cluster.plan().obstacles), (vec![], vec![many]));
+    assert_eq!((cluster.plan().changes, cluster.plan().blockers), (vec![], vec![many]));
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn lost_nodes_of_one_failure_are_counted_together() {
     cluster.down.insert(NodeId(4));
     cluster.wait(895);
     let many = PlanBlocker::ManyUnresponsiveNodes { silent: 2, max: 1 };
-    assert_eq!((cluster.plan().changes, cluster.plan().obstacles), (vec![], vec![many]));
+    assert_eq!((cluster.plan().changes, cluster.plan().blockers), (vec![], vec![many]));
 }
 
 #[test]
@@ -184,8 +184,8 @@ fn lost_nodes_with_only_learners_can_be_decommissioned() {
     cluster.down.extend([NodeId(4), NodeId(5)]);
     cluster.wait(1000);
     let lost = BTreeSet::from([NodeId(4), NodeId(5)]);
-    let refused = dry_run(&cluster.view(), &PlanRequest::Drain(lost.clone())).unwrap_err();
-    assert_eq!(refused, PlanBlocker::ShardChanging { shard: ShardId(0) }, "they may be cut off");
+    let rejected = dry_run(&cluster.view(), &PlanRequest::Drain(lost.clone())).unwrap_err();
+    assert_eq!(rejected, PlanBlocker::ShardChanging { shard: ShardId(0) }, "they may be cut off");
     let granted =
         dry_run(&cluster.view(), &PlanRequest::Decommission(lost)).expect("loss is confirmed");
     assert_eq!(written(&granted.changes), ["0: 4 5 -> , LostIncoming"]);
@@ -287,7 +287,7 @@ fn system_keeps_voters_while_too_few_can_sign() {
     cluster.wait(1000);
     let plan = cluster.plan();
     assert_eq!(written(&plan.changes), ["1: 2 -> 4, LostReplica"]);
-    assert_eq!(plan.obstacles, [PlanBlocker::TooFewSigners { alive: 2, required: 3 }]);
+    assert_eq!(plan.blockers, [PlanBlocker::TooFewSigners { alive: 2, required: 3 }]);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 mod directory;
 mod faults;
-mod hand_over;
+mod vault_move;
 pub(crate) mod harness;
 mod past;
 mod proofs;

@@ -171,7 +171,7 @@ mod tests {
         }]);
         let whole = load_replica(&rows, NODE, SHARD, Some(10), |_, _| 0).unwrap();
         assert!(is_without_state(&whole.record), "its log is enough");
-        let rows = CorruptRows { rows, damaged: raft_entry_key(SHARD, 8) };
+        let rows = CorruptRows { rows, corrupt: raft_entry_key(SHARD, 8) };
         let read = load_replica(&rows, NODE, SHARD, Some(10), |_, _| 0);
         assert!(matches!(read, Err(ShardRowsError::Read(_))), "{read:?}");
     }
@@ -183,8 +183,8 @@ mod tests {
         let mut rows = MemoryRows::default();
         rows.write(first_rows(&new));
         rows.write((6..=10).map(|index| entry(index, 7)));
-        let damaged = raft_entry_key(SHARD, 9);
-        let mut rows = CorruptRows { rows, damaged };
+        let corrupt = raft_entry_key(SHARD, 9);
+        let mut rows = CorruptRows { rows, corrupt };
         let read = load_replica(&rows, NODE, SHARD, Some(10), |_, _| 0);
         assert!(matches!(read, Err(ShardRowsError::Read(_))), "{read:?}");
 
@@ -213,10 +213,10 @@ mod tests {
     fn corrupt_log_is_reset_before_first_election() {
         let here = Replica { replica_id: ReplicaId(1), node: NODE };
         let new = ReplicaBoot::new_shard(SHARD, here.replica_id, vec![here]);
-        for damaged in [raft_hard_state_key(SHARD), raft_local_key(SHARD)] {
+        for corrupt in [raft_hard_state_key(SHARD), raft_local_key(SHARD)] {
             let mut rows = MemoryRows::default();
             rows.write(first_rows(&new));
-            let rows = CorruptRows { rows, damaged };
+            let rows = CorruptRows { rows, corrupt };
             let read = load_replica(&rows, NODE, SHARD, None, |_, _| 0);
             assert!(matches!(read, Err(ShardRowsError::Read(_))), "{read:?}");
             let promise = rows.get(Family::Meta, &promise_key(SHARD)).unwrap();

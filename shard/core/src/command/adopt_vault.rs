@@ -141,13 +141,13 @@ impl ReplicatedCommand for AdoptVault {
         let CommandContext { entry, owner_epoch, batch, output, view, .. } = context;
         let (shard, owner_epoch) = (ShardId(entry.shard), *owner_epoch);
         let before = batch.owned_row(shard, *view)?;
-        let answer = match before {
+        let reply = match before {
             Some(line) => AdoptVault::result_from_ownership(&command, line, owner_epoch),
             None if command.may_follow(None, owner_epoch) => None,
             None => Some(CommandResult::WrongShard { owner_epoch: None }),
         };
-        if let Some(answer) = answer {
-            return Ok(answer);
+        if let Some(reply) = reply {
+            return Ok(reply);
         }
         let owned = OwnedRow { owner_epoch, state: OwnedState::Active };
         batch.set_owned_row(shard, owned, &mut output.rows);

@@ -88,19 +88,19 @@ impl ReplicatedCommand for FinishRestore {
         let row = batch.row();
         let (log_epoch, is_restoring) = (row.log_epoch, row.status.is_closed());
         let is_tip = (row.height, row.block_hash) == (height, block_hash);
-        let refused = |refusal| Ok(CommandResult::Restored(Err(refusal)));
+        let rejected = |rejection| Ok(CommandResult::Restored(Err(rejection)));
         if !is_restoring {
             let has_block =
                 height < row.height && batch.header(height, *view)?.block_hash() == block_hash;
             let is_done = has_block && batch.header(height.saturating_add(1), *view)?.is_recovery();
             return match is_done {
                 true => Ok(CommandResult::Restored(Ok(progress(batch)))),
-                false => refused(RestoreRejection::NotRestoring),
+                false => rejected(RestoreRejection::NotRestoring),
             };
         }
         // Writes may precede the command that closed the vault in this entry. Their block is the real tip.
         if !is_tip || pending.as_ref().is_some_and(|block| !block.is_empty()) {
-            return refused(RestoreRejection::OtherChain { height });
+            return rejected(RestoreRejection::OtherChain { height });
         }
         // A rejected write leaves an empty block at the height that the recovery takes.
         **pending = None;

@@ -65,7 +65,7 @@ impl ReplicatedCommand for RecordCheckpoint {
         let Checkpoint { size, root, .. } = match read(&command.note, context.batch.row()) {
             Ok(checkpoint) if checkpoint.origin.vault == vault => checkpoint,
             Ok(_) => return Ok(CommandResult::CheckpointRejected(CheckpointRejection::OtherLog)),
-            Err(refusal) => return Ok(CommandResult::CheckpointRejected(refusal)),
+            Err(rejection) => return Ok(CommandResult::CheckpointRejected(rejection)),
         };
         context.output.rows.push(RowWrite {
             family: Family::Blocks,
@@ -160,9 +160,9 @@ mod tests {
             (note(vault(), 0, 0, root), CheckpointRejection::BeyondTip),
             (note(vault(), 0, 3, root), CheckpointRejection::BeyondTip),
         ];
-        for (note, refusal) in cases {
+        for (note, rejection) in cases {
             let (result, noted) = record(&mut machine, &note);
-            assert_eq!(result, CommandResult::CheckpointRejected(refusal));
+            assert_eq!(result, CommandResult::CheckpointRejected(rejection));
             assert!(noted.is_empty());
         }
         let rows = machine.rows.family(Family::Blocks);

@@ -59,8 +59,8 @@ impl ReplicatedCommand for ReleaseVault {
         let Some(line) = batch.owned_row(shard, *view)? else {
             return Ok(CommandResult::UnknownVault);
         };
-        if let Some(answer) = ReleaseVault::result_from_ownership(&command, line, *owner_epoch) {
-            return Ok(answer);
+        if let Some(reply) = ReleaseVault::result_from_ownership(&command, line, *owner_epoch) {
+            return Ok(reply);
         }
         batch.set_owned_row(shard, released_after(*owner_epoch), &mut output.rows);
         // Otherwise a snapshot from a later owner is already installed, and only the table is behind.

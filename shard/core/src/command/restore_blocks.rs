@@ -98,8 +98,8 @@ impl ReplicatedCommand for RestoreBlocks {
                 None => create(&block.header, log_epoch, retention_blocks, context)?,
                 Some(_) => add(block, context)?,
             };
-            if let Err(refusal) = added {
-                return Ok(CommandResult::Restored(Err(refusal)));
+            if let Err(rejection) = added {
+                return Ok(CommandResult::Restored(Err(rejection)));
             }
         }
         Ok(CommandResult::Restored(Ok(progress(context.batch))))

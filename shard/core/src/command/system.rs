@@ -14,7 +14,7 @@ mod access;
 mod bootstrap_cluster;
 mod draft;
 pub mod entity;
-pub mod hand_over;
+pub mod vault_move;
 mod metadata_command;
 mod namespaces;
 mod nodes;
@@ -30,10 +30,10 @@ mod trust_bundles;
 mod vaults;
 
 pub use access::{GRANTS_MAX, RemoveGrant, SetAccessMode, SetGrant};
-pub use bootstrap_cluster::{BootstrapCluster, FOUNDERS_MAX, Founder};
+pub use bootstrap_cluster::{BootstrapCluster, INITIAL_MEMBERS_MAX, InitialMember};
 pub use draft::EntityView;
 pub use entity::{FIRST_BUNDLE, FIRST_OWNER_EPOCH, FIRST_REPLICA_ID, PUBLIC_ID_MAX};
-pub use hand_over::{BeginVaultMove, DecideVaultMove, EndVaultMove};
+pub use vault_move::{BeginVaultMove, DecideVaultMove, EndVaultMove};
 pub use metadata_command::InvalidCommand;
 pub use namespaces::{
     CreateNamespace, CreateNamespaceAs, DeleteNamespace, LIVE_VAULTS_COUNTED_MAX, RenameNamespace,
@@ -62,7 +62,7 @@ use crate::apply::vault_batch::VaultBatch;
 use crate::rows::{latest_key, prefix_end, split_latest};
 use crate::view::{Family, StateView, try_scan};
 use draft::Draft;
-use metadata_command::{Answer, MetadataCommand};
+use metadata_command::{Reply, MetadataCommand};
 use result::PlanError;
 
 /// The client name in `_system`'s own transactions.
@@ -109,7 +109,7 @@ macro_rules! system_command_table {
                 Ok(command)
             }
 
-            fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+            fn plan(&self, draft: &mut Draft<'_>) -> Reply {
                 let needs_cluster = match self {
                     $(SystemCommand::$command(_) => $command::NEEDS_CLUSTER,)+
                 };
@@ -241,13 +241,13 @@ pub fn plan(body: &[u8], time_ns: u64, view: &dyn EntityView) -> Result<CommandP
     let mut draft = Draft::new(view, time_ns);
     let (operations, result) = match command.plan(&mut draft) {
         Ok(result) => (draft.into_operations()?, result),
-        Err(PlanError::Refused(refusal)) => (Vec::new(), SystemResult::Refused(refusal)),
+        Err(PlanError::Rejected(rejection)) => (Vec::new(), SystemResult::Rejected(rejection)),
         Err(PlanError::Fault(fault)) => return Err(fault),
     };
     if operations.len() > OPERATIONS_MAX {
         // No replica could decode the transaction again.
-        let refusal = SystemRejection::TooManyChanges { max: OPERATIONS_MAX as u64 };
-        return Ok(CommandPlan { operations: Vec::new(), result: SystemResult::Refused(refusal) });
+        let rejection = SystemRejection::TooManyChanges { max: OPERATIONS_MAX as u64 };
+        return Ok(CommandPlan { operations: Vec::new(), result: SystemResult::Rejected(rejection) });
     }
     Ok(CommandPlan { operations, result })
 }

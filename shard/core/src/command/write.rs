@@ -178,7 +178,7 @@ impl ReplicatedCommand for WriteCommand {
         let done = |result| Ok(CommandResult::Write(result));
         let sequence = match admit(&write, batch) {
             Admission::Fresh { sequence } => sequence,
-            Admission::Refused(result) => return done(result),
+            Admission::Rejected(result) => return done(result),
             Admission::Repeat(row) => return done(repeat(&row, batch, block, view)?),
         };
         let PreparedWrite { command, payload_hash, targets, client_row, key_row } = write;
@@ -223,7 +223,7 @@ impl ReplicatedCommand for WriteCommand {
 enum Admission {
     Fresh { sequence: u64 },
     Repeat(SessionRow),
-    Refused(WriteResult),
+    Rejected(WriteResult),
 }
 
 fn admit(write: &PreparedWrite, batch: &VaultBatch) -> Admission {
@@ -236,25 +236,25 @@ fn admit(write: &PreparedWrite, batch: &VaultBatch) -> Admission {
             return Admission::Repeat(row);
         }
         let (tx_id, height, sequence) = (row.tx_id, row.height, row.sequence);
-        return Admission::Refused(WriteResult::IdempotencyKeyReused { tx_id, height, sequence });
+        return Admission::Rejected(WriteResult::IdempotencyKeyReused { tx_id, height, sequence });
     }
     let mut last = 0_u64;
     if let Some(SessionsRow::Client(client)) = batch.sessions.get(write.client_row) {
         last = client.last_sequence;
         if client.contract != contract {
             let contract = client.contract;
-            return Admission::Refused(WriteResult::ContractMixed { contract, last });
+            return Admission::Rejected(WriteResult::ContractMixed { contract, last });
         }
     }
     let Some(next) = last.checked_add(1) else {
-        return Admission::Refused(WriteResult::SequenceExhausted);
+        return Admission::Rejected(WriteResult::SequenceExhausted);
     };
     match write.command.dedup {
         Dedup::Sequence(sequence) if sequence > next => {
-            Admission::Refused(WriteResult::SequenceGap { last })
+            Admission::Rejected(WriteResult::SequenceGap { last })
         }
         Dedup::Sequence(sequence) if sequence < next => {
-            Admission::Refused(WriteResult::SequenceDuplicate { last })
+            Admission::Rejected(WriteResult::SequenceDuplicate { last })
         }
         _ => Admission::Fresh { sequence: next },
     }

@@ -9,9 +9,9 @@ use ledger_proof::ReadFault;
 use crate::view::{Family, StateView};
 
 /// Maximum number of rows per chunk.
-const ROWS_AT_ONCE: usize = 1_024;
+const ROWS_PER_BATCH: usize = 1_024;
 /// Bytes read at once; the last row may exceed them.
-const BYTES_AT_ONCE: usize = 1 << 20;
+const BATCH_BYTES: usize = 1 << 20;
 
 /// A key and its value.
 pub(super) type Row = (Vec<u8>, Vec<u8>);
@@ -72,7 +72,7 @@ impl<'a> RowCursor<'a> {
         self.view.scan(self.family, from, to, &mut |key, value| {
             bytes += key.len() + value.len();
             rows.push_back((key.to_vec(), value.to_vec()));
-            is_full = rows.len() >= ROWS_AT_ONCE || bytes >= BYTES_AT_ONCE;
+            is_full = rows.len() >= ROWS_PER_BATCH || bytes >= BATCH_BYTES;
             !is_full
         })?;
         self.is_read = !is_full;

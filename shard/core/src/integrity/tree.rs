@@ -19,9 +19,9 @@ use crate::view::Family;
 /// Memory for the loaded part of a state tree, in bytes.
 const TREE_BYTES: usize = 8 << 20;
 /// Maximum number of keys per lookup.
-const KEYS_AT_ONCE: usize = 1_024;
+const KEYS_PER_BATCH: usize = 1_024;
 /// Maximum bytes of values per lookup; the last value may exceed the limit.
-const VALUE_BYTES_AT_ONCE: usize = 1 << 20;
+const VALUE_BYTES_PER_BATCH: usize = 1 << 20;
 
 /// Rows of each kind in the tree family.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -97,7 +97,7 @@ impl Check<'_> {
             let key = StateKey::from_bytes(&key[VaultRef::LEN..]);
             keys.push(key.expect("the pass over the state has checked the keys"));
             bytes += value.len();
-            if keys.len() == KEYS_AT_ONCE || bytes >= VALUE_BYTES_AT_ONCE {
+            if keys.len() == KEYS_PER_BATCH || bytes >= VALUE_BYTES_PER_BATCH {
                 look_up(&keys)?;
                 keys.clear();
                 bytes = 0;

@@ -267,7 +267,7 @@ impl Cluster {
         }
         for reply in effects.replies {
             let text = self.waiting.remove(&reply.token).expect("each token is answered once");
-            self.events.push(format!("n{id} {text}: {:?}", reply.refusal));
+            self.events.push(format!("n{id} {text}: {:?}", reply.rejection));
         }
         for read in effects.reads {
             let floor = self.read_index.remove(&read.token).expect("each token is answered once");
@@ -392,9 +392,9 @@ impl Cluster {
     }
 
     /// A replica's state machine stops, or only some rows cannot be read.
-    fn damage(&mut self, id: u64, shard: u64, is_stopped: bool) {
+    fn corruption(&mut self, id: u64, shard: u64, is_stopped: bool) {
         let shard = ShardId(shard);
-        self.step(id, vec![Input::Damaged { shard, is_stopped }]);
+        self.step(id, vec![Input::Corrupt { shard, is_stopped }]);
     }
 
     /// Asks each shard's leader for the next step of its membership change.
@@ -453,10 +453,10 @@ impl Cluster {
             for s in one.core.statuses().iter().filter(|_| one.running) {
                 let leader = s.leader.map_or(0, |n| n.0);
                 let (commit, applied, last) = (s.commit, s.applied, s.last_index);
-                let damage = if s.is_damaged { " damaged" } else { "" };
+                let corruption = if s.is_corrupt { " damaged" } else { "" };
                 writeln!(
                     out,
-                    "n{id} g{} {:?} term={} leader={leader} last={last} commit={commit} applied={applied}{damage}",
+                    "n{id} g{} {:?} term={} leader={leader} last={last} commit={commit} applied={applied}{corruption}",
                     s.shard, s.role, s.term
                 )?;
             }
@@ -515,7 +515,7 @@ impl Cluster {
 
     fn check_repaired(&self) {
         for status in self.nodes.values().flat_map(|node| node.core.statuses()) {
-            assert!(!status.is_damaged, "{status:?}");
+            assert!(!status.is_corrupt, "{status:?}");
         }
     }
 
@@ -631,7 +631,7 @@ impl Runner for Scripts {
             "crash" => cluster.crash(node),
             "start" => cluster.start(node),
             "wipe" => cluster.wipe(node),
-            "damage" => cluster.damage(node, shard, true),
+            "damage" => cluster.corruption(node, shard, true),
             "hold" => cluster.hold = true,
             "release" => {
                 cluster.hold = false;
@@ -723,7 +723,7 @@ fn status_counts_down_member_as_lag() {
     let (mut cluster, leader) = elected();
     let seen = |cluster: &Cluster| {
         let status = cluster.status(leader);
-        (status.lag_max, status.silent_members)
+        (status.lag_max, status.unresponsive_members)
     };
     assert_eq!(seen(&cluster), (0, 0));
     let down = (1..=3).find(|id| *id != leader).expect("there are three");
@@ -829,21 +829,21 @@ fn prompt_shard_followers_apply_without_waiting_for_heartbeat() {
 #[test]
 fn leadership_transfer_skips_corrupt_replica() {
     let (mut cluster, leader) = elected();
-    let damaged = (1..=3).find(|id| *id != leader).expect("there are three");
+    let corrupt = (1..=3).find(|id| *id != leader).expect("there are three");
     let seen = |cluster: &Cluster, id: u64| {
         let status = cluster.status(id);
-        (status.term, status.is_damaged)
+        (status.term, status.is_corrupt)
     };
     // Nothing repairs it for now.
     cluster.hold = true;
-    cluster.damage(damaged, 0, false);
+    cluster.corruption(corrupt, 0, false);
     cluster.tick(5);
     let term = seen(&cluster, leader).0;
     for _ in 0..20 {
-        cluster.transfer(leader, 0, damaged);
+        cluster.transfer(leader, 0, corrupt);
         cluster.tick(1);
     }
-    assert_eq!(seen(&cluster, damaged), (term, true));
+    assert_eq!(seen(&cluster, corrupt), (term, true));
     assert_eq!(cluster.leader(0), Some(leader));
     cluster.hold = false;
     cluster.release();
@@ -851,24 +851,24 @@ fn leadership_transfer_skips_corrupt_replica() {
         cluster.tick(5);
         cluster.release();
     }
-    assert_eq!(seen(&cluster, damaged), (term, false));
-    cluster.transfer(leader, 0, damaged);
+    assert_eq!(seen(&cluster, corrupt), (term, false));
+    cluster.transfer(leader, 0, corrupt);
     cluster.deliver();
-    assert_eq!(cluster.leader(0), Some(damaged));
+    assert_eq!(cluster.leader(0), Some(corrupt));
 }
 
 #[test]
 fn leadership_transfer_to_replica_not_yet_known_corrupt_is_aborted() {
-    let (mut cluster, damaged) = elected();
+    let (mut cluster, corrupt) = elected();
     // Nothing repairs it for now.
     cluster.hold = true;
-    cluster.damage(damaged, 0, false);
-    while cluster.leader(0) == Some(damaged) {
+    cluster.corruption(corrupt, 0, false);
+    while cluster.leader(0) == Some(corrupt) {
         cluster.tick(1);
     }
     let leader = cluster.leader(0).expect("it got the lead");
     // No heartbeat has been acknowledged yet.
-    cluster.transfer(leader, 0, damaged);
+    cluster.transfer(leader, 0, corrupt);
     cluster.deliver();
     assert_eq!(cluster.leader(0), Some(leader));
     // Nor do writes wait for an election timeout.
@@ -972,7 +972,7 @@ fn leadership_transfer_to_preferred_voter_backs_off() {
 fn corrupt_leader_steps_down_for_replica_that_can_repair_others() {
     let (mut cluster, leader) = elected();
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
-    let (damaged, away) = (others[0], others[1]);
+    let (corrupt, away) = (others[0], others[1]);
     cluster.crash(away);
     for number in 0..60 {
         cluster.propose(leader, 0, &format!("w{number}"));
@@ -981,16 +981,16 @@ fn corrupt_leader_steps_down_for_replica_that_can_repair_others() {
     // The leader's state and log are corrupt, and so is the state of the only other replica with all entries.
     cluster.hold = true;
     cluster.unreadable_logs.insert(leader);
-    cluster.damage(damaged, 0, false);
+    cluster.corruption(corrupt, 0, false);
     cluster.tick(10);
-    cluster.damage(leader, 0, false);
+    cluster.corruption(leader, 0, false);
     for (id, input) in mem::take(&mut cluster.held) {
         let Input::SnapshotCreated { shard, to, .. } = input else { continue };
         cluster.step(id, vec![Input::SnapshotCreated { shard, to, manifest: None }]);
     }
     cluster.hold = false;
     cluster.tick(200);
-    assert!(cluster.status(leader).is_damaged && cluster.status(damaged).is_damaged);
+    assert!(cluster.status(leader).is_corrupt && cluster.status(corrupt).is_corrupt);
     assert_eq!(cluster.leader(0), Some(leader), "no better leader is available");
     cluster.start(away);
     cluster.tick(400);

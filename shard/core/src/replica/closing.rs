@@ -6,7 +6,7 @@
 use ledger_types::ReplicaId;
 
 use super::RaftReplica;
-use crate::effects::{Effects, Refusal, Reply, StoppedReplica};
+use crate::effects::{Effects, Rejection, Reply, StoppedReplica};
 
 /// Why a replica is shutting down. While its outstanding I/O drains, it accepts no messages or requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -30,12 +30,12 @@ impl RaftReplica {
     /// Rejects all waiting requests, and reports the shutdown once no I/O is outstanding. Returns true if the replica
     /// has shut down.
     pub(super) fn close(&mut self, effects: &mut Effects) -> bool {
-        let refusal = self.redirect_rejection();
-        let refused = self.queue.drain(..);
-        effects.replies.extend(refused.map(|one| Reply { token: one.token, refusal }));
+        let rejection = self.redirect_rejection();
+        let rejected = self.queue.drain(..);
+        effects.replies.extend(rejected.map(|one| Reply { token: one.token, rejection }));
         let unknown = self.pending.drain(..).flat_map(|one| one.tokens);
-        let refusal = Refusal::OutcomeUnknown;
-        effects.replies.extend(unknown.map(|token| Reply { token, refusal }));
+        let rejection = Rejection::OutcomeUnknown;
+        effects.replies.extend(unknown.map(|token| Reply { token, rejection }));
         self.reject_reads(effects);
         {
             let mut offers = self.raw.store().offers.borrow_mut();
@@ -64,10 +64,10 @@ impl RaftReplica {
     }
 
     /// The rejection for a request that another replica may be able to serve.
-    pub(super) fn redirect_rejection(&self) -> Refusal {
+    pub(super) fn redirect_rejection(&self) -> Rejection {
         match self.is_stopping() {
-            true => Refusal::NoReplica,
-            false => Refusal::NotLeader(self.other_leader()),
+            true => Rejection::NoReplica,
+            false => Rejection::NotLeader(self.other_leader()),
         }
     }
 }
@@ -123,8 +123,8 @@ mod tests {
         replica.propose(Token(1), Vec::new(), 1_000);
         replica.read(Token(2), 1_000);
         let effects = collected(&mut replica, RaftReplica::stop);
-        assert_eq!(effects.replies, [Reply { token: Token(1), refusal: Refusal::NoReplica }]);
-        assert_eq!(effects.reads[0].result, Err(Refusal::NoReplica));
+        assert_eq!(effects.replies, [Reply { token: Token(1), rejection: Rejection::NoReplica }]);
+        assert_eq!(effects.reads[0].result, Err(Rejection::NoReplica));
         assert!(effects.stopped.is_empty() && !replica.is_closed());
         let effects = durable(&mut replica, &second);
         assert!(effects.messages.is_empty(), "it does not acknowledge: {:?}", effects.messages);
@@ -144,7 +144,7 @@ mod tests {
         let (mut replica, second) = busy();
         collected(&mut replica, RaftReplica::stop);
         assert!(durable(&mut replica, &second).stopped.is_empty());
-        let effects = collected(&mut replica, |replica| replica.damaged(true));
+        let effects = collected(&mut replica, |replica| replica.corrupt(true));
         assert_eq!(effects.stopped.len(), 1);
     }
 }

@@ -11,7 +11,7 @@ use raft::StateRole;
 use super::RaftReplica;
 use super::members::ConfDurability;
 use super::transfer_backoff::TransferBackoff;
-use crate::effects::{Effects, Refusal, Reply, Role};
+use crate::effects::{Effects, Rejection, Reply, Role};
 use crate::leadership_transfers::successor;
 
 /// A replica is catching up if it is at least this many entries behind its leader's commit index.
@@ -62,7 +62,7 @@ impl RaftReplica {
             return false;
         }
         self.ticks_leading = self.ticks_leading.saturating_add(1);
-        match self.damage {
+        match self.corruption {
             Some(_) => self.step_down_if_stuck(full_nodes) || self.transfer_leadership_if_corrupt(),
             None => self.transfer_to_preferred(lagging_nodes),
         }
@@ -70,17 +70,17 @@ impl RaftReplica {
 
     /// Counts the ticks without a leader. Returns true if the leader has just become unresponsive.
     pub(super) fn tick_leaderless(&mut self) -> bool {
-        let was_silent = self.is_leader_silent();
+        let was_unresponsive = self.is_leader_unresponsive();
         self.ticks_leaderless = match self.raw.raft.state {
             StateRole::Leader => 0,
             _ => self.ticks_leaderless.saturating_add(1),
         };
-        self.is_leader_silent() && !was_silent
+        self.is_leader_unresponsive() && !was_unresponsive
     }
 
     /// True if no leader message has arrived for longer than any election timeout. raft-rs clears its leader only by
     /// campaigning, which learners, removed replicas and corrupt replicas do not do.
-    pub(super) fn is_leader_silent(&self) -> bool {
+    pub(super) fn is_leader_unresponsive(&self) -> bool {
         self.raw.raft.state != StateRole::Leader
             && self.ticks_leaderless > self.longest_election_timeout()
     }
@@ -97,7 +97,7 @@ impl RaftReplica {
     /// True if the replica's state is missing or corrupt, or if its leader has truncated the entries that it needs.
     pub(super) fn needs_snapshot(&self) -> bool {
         let is_follower = self.raw.raft.state == StateRole::Follower;
-        let lacks_state = self.applied == 0 || self.damage.is_some();
+        let lacks_state = self.applied == 0 || self.corruption.is_some();
         self.incoming.is_some() || lacks_state || (is_follower && self.is_past_log())
     }
 
@@ -110,7 +110,7 @@ impl RaftReplica {
     pub(super) fn behind(&self) -> Option<u64> {
         let committed = match self.raw.raft.state {
             StateRole::Leader => Some(self.raw.raft.raft_log.committed),
-            _ => self.heard_commit,
+            _ => self.received_commit,
         };
         committed.map(|committed| committed.saturating_sub(self.applied))
     }
@@ -182,11 +182,11 @@ impl RaftReplica {
         others.retain(|id| *id != self.replica_id.0 && !self.is_member_corrupt(*id));
         let is_lagging =
             |id: &u64| self.table.get(id).is_some_and(|node| lagging_nodes.contains(node));
-        let answers = |id: &u64| self.raw.raft.prs().get(*id).is_some_and(|one| one.recent_active);
+        let replies = |id: &u64| self.raw.raft.prs().get(*id).is_some_and(|one| one.recent_active);
         let (lagging, eligible): (Vec<u64>, Vec<u64>) =
             others.iter().partition(|id| is_lagging(id));
         // raft-rs periodically resets its activity flags, so having no active voter is inconclusive.
-        let is_only_hope = !eligible.iter().any(answers) && lagging.iter().any(answers);
+        let is_only_hope = !eligible.iter().any(replies) && lagging.iter().any(replies);
         if !eligible.is_empty() && !is_only_hope {
             others = eligible;
         }
@@ -203,10 +203,10 @@ impl RaftReplica {
     ) {
         let was_leader = self.reported.0 == Role::Leader;
         if was_leader && (view.0 != Role::Leader || view.1 != self.reported.1) {
-            let refusal = Refusal::OutcomeUnknown;
+            let rejection = Rejection::OutcomeUnknown;
             for pending in self.pending.drain(..) {
                 let waiting = pending.tokens.into_iter();
-                effects.replies.extend(waiting.map(|token| Reply { token, refusal }));
+                effects.replies.extend(waiting.map(|token| Reply { token, rejection }));
             }
         }
         self.conf_durability = match self.raw.raft.state {

@@ -45,7 +45,7 @@ impl RaftReplica {
     /// vote after its next start.
     pub(crate) fn log_corrupt(&mut self, effects: &mut Effects) {
         let (begins, index) = (self.raw.store().cache.first_index() - 1, self.applied);
-        if index < begins || self.damage.is_some() || self.is_frozen() {
+        if index < begins || self.corruption.is_some() || self.is_frozen() {
             return;
         }
         let replaced = Some(self.raw.store().hard_state);

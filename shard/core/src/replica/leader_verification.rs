@@ -14,7 +14,7 @@ use raft::StateRole;
 
 use super::RaftReplica;
 use crate::effects::{Effects, Lane, OutMessage, RaftMessage};
-use crate::refused_message::{MessageFault, RejectedMessage};
+use crate::rejected_message::{MessageFault, RejectedMessage};
 
 /// The first byte of every non-Raft shard message.
 pub(super) const NON_RAFT_PREFIX: u8 = 0;
@@ -45,7 +45,7 @@ struct UnknownLeader {
     /// Ticks since its first message, or since a member last named a leader.
     ticks: usize,
     /// Ticks since the unknown leader's last message.
-    silent_ticks: usize,
+    ticks_since_contact: usize,
 }
 
 impl LeaderVerification {
@@ -57,24 +57,24 @@ impl LeaderVerification {
         self.is_query_due = true;
         match &mut self.waiting {
             Some(waiting) if waiting.leader == leader => {
-                waiting.silent_ticks = 0;
+                waiting.ticks_since_contact = 0;
                 let is_alone = waiting.ticks >= ALONE_TIMEOUTS * election_ticks;
                 if is_alone {
                     let (replica_id, node) = leader;
-                    self.answered(replica_id, node);
+                    self.replied(replica_id, node);
                 }
                 is_alone
             }
             // An unknown leader is not replaced while it is active.
-            Some(waiting) if waiting.silent_ticks <= election_ticks => false,
+            Some(waiting) if waiting.ticks_since_contact <= election_ticks => false,
             _ => {
-                self.waiting = Some(UnknownLeader { leader, ticks: 0, silent_ticks: 0 });
+                self.waiting = Some(UnknownLeader { leader, ticks: 0, ticks_since_contact: 0 });
                 false
             }
         }
     }
 
-    fn answered(&mut self, leader: u64, node: NodeId) {
+    fn replied(&mut self, leader: u64, node: NodeId) {
         // A replica that is unaware of its removal never has a leader again, so such a response is ignored.
         if leader == raft::INVALID_ID {
             return;
@@ -101,8 +101,8 @@ impl LeaderVerification {
     pub(super) fn tick(&mut self, election_ticks: usize) {
         let Some(waiting) = &mut self.waiting else { return };
         waiting.ticks += 1;
-        waiting.silent_ticks += 1;
-        if waiting.silent_ticks > SILENT_TIMEOUTS * election_ticks {
+        waiting.ticks_since_contact += 1;
+        if waiting.ticks_since_contact > SILENT_TIMEOUTS * election_ticks {
             self.waiting = None;
         }
     }
@@ -113,15 +113,15 @@ impl RaftReplica {
     /// it. Raft itself accepts any peer that claims a later term.
     pub(super) fn may_be_led_by(&mut self, leader: (u64, NodeId)) -> bool {
         let raft = &self.raw.raft;
-        let is_heard = raft.election_elapsed < self.config.election_ticks;
-        if is_heard && ![raft::INVALID_ID, leader.0].contains(&raft.leader_id) {
+        let is_reachable = raft.election_elapsed < self.config.election_ticks;
+        if is_reachable && ![raft::INVALID_ID, leader.0].contains(&raft.leader_id) {
             return false;
         }
         self.leader_verification.admits(leader, self.config.election_ticks)
     }
 
     /// Queries the members for their leader, if a query is due.
-    pub(super) fn ask_members(&mut self, effects: &mut Effects) {
+    pub(super) fn query_members(&mut self, effects: &mut Effects) {
         if !std::mem::take(&mut self.leader_verification.is_query_due) {
             return;
         }
@@ -155,17 +155,17 @@ impl RaftReplica {
             Some(_) => match (tag, numbers.as_chunks::<8>()) {
                 (LEADER_QUERY, ([], [])) => {
                     let (leader, node) = self.followed();
-                    let answer = [LEADER_RESPONSE, &leader.to_be_bytes(), &node.0.to_be_bytes()];
+                    let reply = [LEADER_RESPONSE, &leader.to_be_bytes(), &node.0.to_be_bytes()];
                     effects.messages.push(self.non_raft_message(
                         message.from,
                         from,
-                        answer.concat(),
+                        reply.concat(),
                     ));
                     None
                 }
                 (LEADER_RESPONSE, ([leader, node], [])) => {
                     let node = NodeId(u64::from_be_bytes(*node));
-                    self.leader_verification.answered(u64::from_be_bytes(*leader), node);
+                    self.leader_verification.replied(u64::from_be_bytes(*leader), node);
                     None
                 }
                 (WAKE_REQUEST, ([], [])) => {
@@ -176,16 +176,16 @@ impl RaftReplica {
             },
         };
         let shard = self.shard;
-        effects.refused.extend(fault.map(|fault| RejectedMessage { shard, from, fault }));
+        effects.rejected.extend(fault.map(|fault| RejectedMessage { shard, from, fault }));
     }
 
     /// This replica's leader, which may be itself, and its node.
     fn followed(&self) -> (u64, NodeId) {
         let raft = &self.raw.raft;
         let leads = raft.state == StateRole::Leader;
-        let is_heard = leads || raft.election_elapsed < self.config.election_ticks;
+        let is_reachable = leads || raft.election_elapsed < self.config.election_ticks;
         match self.node_of(raft.leader_id) {
-            Some(node) if is_heard => (raft.leader_id, node),
+            Some(node) if is_reachable => (raft.leader_id, node),
             _ => (raft::INVALID_ID, NodeId(0)),
         }
     }

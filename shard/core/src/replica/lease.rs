@@ -74,7 +74,7 @@ impl RaftReplica {
         let is_valid = now_ms < expires_ms
             && (raft.state, raft.term) == (StateRole::Leader, term)
             && self.lease.transfer_term != term
-            && self.damage.is_none()
+            && self.corruption.is_none()
             && !self.is_frozen()
             && raft.raft_log.match_term(self.applied, term);
         let (commit, applied) = (raft.raft_log.committed, self.applied);

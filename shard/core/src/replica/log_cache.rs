@@ -75,7 +75,7 @@ pub(super) struct LogCache {
     log_bytes: u64,
     /// Requested ranges that have not arrived yet, by their first index: each is requested once.
     wanted: RefCell<BTreeMap<u64, WantedRange>>,
-    asked: RefCell<BTreeSet<u64>>,
+    requested: RefCell<BTreeSet<u64>>,
 }
 
 impl LogCache {
@@ -297,7 +297,7 @@ impl LogCache {
         }
         // On any error except "temporarily unavailable", raft-rs panics or requests a snapshot (trap 10).
         assert!(can_wait, "entries that raft needs at once are above the applied index");
-        if self.asked.borrow_mut().insert(low) {
+        if self.requested.borrow_mut().insert(low) {
             let wanted = WantedRange { low, high: high.min(cached_first), max_bytes };
             self.wanted.borrow_mut().insert(low, wanted);
         }
@@ -308,7 +308,7 @@ impl LogCache {
     pub(super) fn hold_fetched(&mut self, low: u64, entries: Vec<LogEntry>) {
         let mut indexes = entries.iter().map(|entry| entry.index).zip(low..);
         assert!(indexes.all(|(index, wanted)| index == wanted), "entries must be consecutive");
-        self.asked.borrow_mut().remove(&low);
+        self.requested.borrow_mut().remove(&low);
         self.fetched = entries;
     }
 

@@ -71,7 +71,7 @@ impl RaftReplica {
     /// Anyone can send such messages. So an unknown peer leads this replica only once a member has named it, and its
     /// requests for votes never count as part of a leadership transfer, which would depose the current leader.
     pub(super) fn note_unknown_peer(&mut self, from: NodeId, message: &mut Message) -> bool {
-        let may_say = match message.get_msg_type() {
+        let may_report = match message.get_msg_type() {
             MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot => {
                 message.term < self.raw.raft.term || self.may_be_led_by((message.from, from))
             }
@@ -85,7 +85,7 @@ impl RaftReplica {
         // A replica ID belongs to one node permanently; another node must not take over as leader under it.
         let is_false_leader =
             self.raw.raft.leader_id == message.from && known.is_some_and(|node| *node != from);
-        if !may_say || is_false_leader || message.from == raft::INVALID_ID {
+        if !may_report || is_false_leader || message.from == raft::INVALID_ID {
             return false;
         }
         if self.unknown_peers.len() >= UNKNOWN_PEERS_MAX

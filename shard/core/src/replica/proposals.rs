@@ -8,7 +8,7 @@ use raft::StateRole;
 use super::storage::checksum_context;
 use super::{PendingEntry, RaftReplica};
 use crate::command::is_too_new;
-use crate::effects::{Effects, Now, Refusal, Reply, Token};
+use crate::effects::{Effects, Now, Rejection, Reply, Token};
 use crate::entry::{EntryBuilder, EntryKind};
 
 /// Bytes of queued requests at which further ones are rejected, to leave memory for other shards. A single request may
@@ -41,9 +41,9 @@ impl RaftReplica {
         }
         if self.raw.raft.state != StateRole::Leader || self.is_machine_stopped() {
             // raft-rs would silently forward it to the leader, and the request would get no response (trap 15).
-            let refusal = Refusal::NotLeader(self.other_leader());
-            let refused = self.queue.drain(..);
-            effects.replies.extend(refused.map(|one| Reply { token: one.token, refusal }));
+            let rejection = Rejection::NotLeader(self.other_leader());
+            let rejected = self.queue.drain(..);
+            effects.replies.extend(rejected.map(|one| Reply { token: one.token, rejection }));
             return;
         }
         if self.unpersisted.iter().any(|ready| ready.has_entries) {
@@ -69,9 +69,9 @@ impl RaftReplica {
                 let next = self.queue.pop_front().expect("just seen");
                 let is_late = next.deadline_ms <= now.monotonic_ms;
                 if is_late || is_too_new(&next.command, self.config.feature_level) {
-                    let refusal =
-                        if is_late { Refusal::Expired } else { Refusal::FeatureLevelTooLow };
-                    effects.replies.push(Reply { token: next.token, refusal });
+                    let rejection =
+                        if is_late { Rejection::Expired } else { Rejection::FeatureLevelTooLow };
+                    effects.replies.push(Reply { token: next.token, rejection });
                     continue;
                 }
                 let place = builder.push(&next.command);
@@ -101,8 +101,8 @@ impl RaftReplica {
                 self.raw.raft.raft_log.last_index(),
                 "a rejected proposal must not be in the log"
             );
-            let refused = tokens.into_iter();
-            effects.replies.extend(refused.map(|token| Reply { token, refusal: Refusal::Busy }));
+            let rejected = tokens.into_iter();
+            effects.replies.extend(rejected.map(|token| Reply { token, rejection: Rejection::Busy }));
             return;
         }
         let index = self.raw.raft.raft_log.last_index();
@@ -114,15 +114,15 @@ impl RaftReplica {
     pub(super) fn shed_queued_proposals(&mut self, now: Now, effects: &mut Effects) {
         let mut bytes = 0;
         self.queue.retain(|one| {
-            let refusal = match one.deadline_ms <= now.monotonic_ms {
-                true => Refusal::Expired,
-                false if bytes >= WAITING_BYTES_MAX => Refusal::Busy,
+            let rejection = match one.deadline_ms <= now.monotonic_ms {
+                true => Rejection::Expired,
+                false if bytes >= WAITING_BYTES_MAX => Rejection::Busy,
                 false => {
                     bytes += one.command.len();
                     return true;
                 }
             };
-            effects.replies.push(Reply { token: one.token, refusal });
+            effects.replies.push(Reply { token: one.token, rejection });
             false
         });
     }

@@ -103,7 +103,7 @@ impl RaftReplica {
         }
         let Some(&leader) = self.table.get(&self.raw.raft.leader_id) else { return };
         let timeout = self.config.election_ticks;
-        self.ticks_leaderless = peers.silent_ticks(leader);
+        self.ticks_leaderless = peers.ticks_since_contact(leader);
         if !self.is_leader_running(peers) {
             self.ticks_leaderless = self.ticks_leaderless.max(timeout);
             self.stagger_election_timeout();
@@ -271,7 +271,7 @@ impl RaftReplica {
             !self.queue.is_empty() || self.has_reads() || raft.pending_read_count() > 0;
         let has_snapshot = self.incoming.is_some() || self.has_offers();
         let is_healthy =
-            self.damage.is_none() && !self.is_voting_suspended() && self.closing.is_none();
+            self.corruption.is_none() && !self.is_voting_suspended() && self.closing.is_none();
         let has_timers = raft.lead_transferee.is_some()
             || self.leader_verification.is_waiting()
             || self.leader_suspicion.is_active();

@@ -7,7 +7,7 @@ use std::mem;
 use raft::{ReadState, StateRole};
 
 use super::RaftReplica;
-use crate::effects::{Effects, Now, ReadResponse, Refusal, Token};
+use crate::effects::{Effects, Now, ReadResponse, Rejection, Token};
 
 /// A read that waits for a ReadIndex request, or is part of one.
 pub(super) struct WaitingRead {
@@ -45,18 +45,18 @@ impl RaftReplica {
             return;
         }
         let no_leader = self.raw.raft.leader_id == raft::INVALID_ID;
-        let (mut kept, mut refused) = (Vec::new(), Vec::new());
+        let (mut kept, mut rejected) = (Vec::new(), Vec::new());
         for read in mem::take(&mut self.reads) {
             if read.deadline_ms <= now.monotonic_ms {
-                refused.push((read.token, Refusal::Expired));
+                rejected.push((read.token, Rejection::Expired));
             } else if no_leader {
-                refused.push((read.token, Refusal::NotLeader(None)));
+                rejected.push((read.token, Rejection::NotLeader(None)));
             } else {
                 kept.push(read);
             }
         }
-        let answers = refused.into_iter();
-        effects.reads.extend(answers.map(|(token, why)| ReadResponse { token, result: Err(why) }));
+        let replies = rejected.into_iter();
+        effects.reads.extend(replies.map(|(token, why)| ReadResponse { token, result: Err(why) }));
         let leads = self.raw.raft.state == StateRole::Leader;
         if kept.is_empty() || (leads && !self.raw.raft.commit_to_current_term()) {
             // raft drops a read before the term's first commit (trap 12); it waits here.
@@ -91,21 +91,21 @@ impl RaftReplica {
     /// Rejects every waiting read, because the local state no longer follows the log.
     pub(super) fn reject_reads(&mut self, effects: &mut Effects) {
         let result = Err(self.redirect_rejection());
-        let asked = self.round.take().map_or(Vec::new(), |round| round.reads);
+        let requested = self.round.take().map_or(Vec::new(), |round| round.reads);
         let confirmed = mem::take(&mut self.confirmed).into_iter().flat_map(|(_, reads)| reads);
-        let waiting = mem::take(&mut self.reads).into_iter().chain(asked).chain(confirmed);
+        let waiting = mem::take(&mut self.reads).into_iter().chain(requested).chain(confirmed);
         effects.reads.extend(waiting.map(|read| ReadResponse { token: read.token, result }));
     }
 
-    pub(super) fn answer_confirmed(&mut self, effects: &mut Effects) {
+    pub(super) fn reply_confirmed(&mut self, effects: &mut Effects) {
         let applied = self.applied;
         self.confirmed.retain_mut(|(index, reads)| {
             if *index > applied {
                 return true;
             }
-            let answers = reads.drain(..);
+            let replies = reads.drain(..);
             effects.reads.extend(
-                answers.map(|read| ReadResponse { token: read.token, result: Ok(applied) }),
+                replies.map(|read| ReadResponse { token: read.token, result: Ok(applied) }),
             );
             false
         });

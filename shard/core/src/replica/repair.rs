@@ -43,7 +43,7 @@ enum Machine {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Damage {
+pub(super) struct Corruption {
     machine: Machine,
     /// The lowest index at which another replica's state is useful.
     wanted: u64,
@@ -59,11 +59,11 @@ pub(super) struct Damage {
     times_stepped_down: u32,
 }
 
-impl Damage {
-    fn new(machine: Machine, wanted: u64) -> Damage {
+impl Corruption {
+    fn new(machine: Machine, wanted: u64) -> Corruption {
         let (ticks_alone, requested_at, reached) = (0, None, (0, 0));
         let (ticks_stuck, times_stepped_down) = (0, 0);
-        Damage {
+        Corruption {
             machine,
             wanted,
             ticks_alone,
@@ -95,10 +95,10 @@ impl Damage {
 
 impl RaftReplica {
     /// Rows of the state cannot be read, or the next entry cannot be applied.
-    pub(crate) fn damaged(&mut self, is_stopped: bool) {
+    pub(crate) fn corrupt(&mut self, is_stopped: bool) {
         // A state machine that was draining before the repair may still fail on its last entries.
         let is_known =
-            self.damage.is_some_and(|one| one.machine == Machine::Stopped || !is_stopped);
+            self.corruption.is_some_and(|one| one.machine == Machine::Stopped || !is_stopped);
         if is_known || self.closing == Some(Closing::Reopen) {
             return;
         }
@@ -108,7 +108,7 @@ impl RaftReplica {
             true => (Machine::Stopped, self.applied.max(1)),
             false => (Machine::Runs, self.applied.max(1)),
         };
-        self.damage = Some(Damage::new(machine, wanted));
+        self.corruption = Some(Corruption::new(machine, wanted));
         if is_stopped {
             self.skip_committed();
         }
@@ -122,12 +122,12 @@ impl RaftReplica {
     /// True if the replica campaigns only after a long time without a leader: its state machine is stopped, or it
     /// failed to catch up the others as leader.
     pub(super) fn defers_campaign(&self) -> bool {
-        self.is_machine_stopped() || self.damage.is_some_and(|damage| damage.times_stepped_down > 0)
+        self.is_machine_stopped() || self.corruption.is_some_and(|corruption| corruption.times_stepped_down > 0)
     }
 
     /// True once the state machine has processed every entry that it was given.
     pub(super) fn is_machine_idle(&self) -> bool {
-        match self.damage.map(|damage| damage.machine) {
+        match self.corruption.map(|corruption| corruption.machine) {
             None | Some(Machine::Runs) => self.applied == self.apply_sent,
             Some(Machine::Stopping(last)) => self.applied >= last,
             Some(Machine::Stopped) => true,
@@ -160,11 +160,11 @@ impl RaftReplica {
     pub(super) fn keep_from_campaigning(&mut self) {
         let (timeout, elapsed) = (self.config.election_ticks, self.raw.raft.election_elapsed);
         let waits_for_others = self.defers_campaign()
-            && self.damage.as_mut().is_some_and(|damage| {
-                damage.ticks_alone = if elapsed < timeout { 0 } else { damage.ticks_alone + 1 };
+            && self.corruption.as_mut().is_some_and(|corruption| {
+                corruption.ticks_alone = if elapsed < timeout { 0 } else { corruption.ticks_alone + 1 };
                 // A replica that stepped down is the last to campaign again.
-                let timeouts = TIMEOUTS_ALONE * if damage.times_stepped_down > 0 { 2 } else { 1 };
-                damage.ticks_alone < timeouts * timeout
+                let timeouts = TIMEOUTS_ALONE * if corruption.times_stepped_down > 0 { 2 } else { 1 };
+                corruption.ticks_alone < timeouts * timeout
             });
         if (waits_for_others || self.is_voting_suspended())
             && self.raw.raft.state != StateRole::Leader
@@ -195,7 +195,7 @@ impl RaftReplica {
         // Not at fixed ticks: raft-rs resets its activity flags every election timeout, and after a failed transfer
         // that could happen right before each attempt.
         let pause = self.config.spread_ticks.clamp(1, 10);
-        let requested_at = self.damage.and_then(|damage| damage.requested_at);
+        let requested_at = self.corruption.and_then(|corruption| corruption.requested_at);
         let is_time = requested_at
             .is_none_or(|at| self.ticks_leading < at || self.ticks_leading - at >= pause);
         if raft.state != StateRole::Leader || raft.lead_transferee.is_some() || !is_time {
@@ -203,7 +203,7 @@ impl RaftReplica {
         }
         if let Some((_, best)) = self.best_voter(false, &BTreeSet::new()) {
             let now = self.ticks_leading;
-            self.damage.iter_mut().for_each(|damage| damage.requested_at = Some(now));
+            self.corruption.iter_mut().for_each(|corruption| corruption.requested_at = Some(now));
             self.transfer(ReplicaId(best));
             return true;
         }
@@ -239,17 +239,17 @@ impl RaftReplica {
         let corrupt = self.best_voter(true, &BTreeSet::new());
         let (Some((healthy, _)), Some((corrupt, _))) = (healthy, corrupt) else { return false };
         let (term, election_ticks) = (self.raw.raft.term, self.config.election_ticks);
-        let Some(damage) = &mut self.damage else { return false };
+        let Some(corruption) = &mut self.corruption else { return false };
         if corrupt <= healthy {
             // The healthy voter can lead, and leadership is transferred to it instead.
-            damage.ticks_stuck = 0;
+            corruption.ticks_stuck = 0;
             return false;
         }
-        if !damage.is_stuck((term, healthy), election_ticks) {
+        if !corruption.is_stuck((term, healthy), election_ticks) {
             return false;
         }
-        (damage.ticks_stuck, damage.ticks_alone) = (0, 0);
-        damage.times_stepped_down = damage.times_stepped_down.saturating_add(1);
+        (corruption.ticks_stuck, corruption.ticks_alone) = (0, 0);
+        corruption.times_stepped_down = corruption.times_stepped_down.saturating_add(1);
         self.raw.raft.become_follower(term, raft::INVALID_ID);
         self.keep_election_timeout();
         true
@@ -261,11 +261,11 @@ impl RaftReplica {
     }
 
     /// Adds the request for a snapshot to a response to the leader.
-    pub(super) fn ask_for_repair(&self, message: &mut Message) {
-        if let Some(damage) = self.damage
+    pub(super) fn request_repair(&self, message: &mut Message) {
+        if let Some(corruption) = self.corruption
             && message.get_msg_type() == MessageType::MsgHeartbeatResponse
         {
-            message.request_snapshot = damage.wanted;
+            message.request_snapshot = corruption.wanted;
         }
     }
 
@@ -301,11 +301,11 @@ impl RaftReplica {
 
     /// Handles a repair snapshot offered by the leader.
     pub(super) fn repair_offered(&mut self, message: Message, effects: &mut Effects) {
-        let Some(damage) = self.damage.filter(|_| self.incoming.is_none()) else { return };
+        let Some(corruption) = self.corruption.filter(|_| self.incoming.is_none()) else { return };
         let Some(manifest) = self.checked_manifest(&message) else { return };
         let index = manifest.row.applied_index;
         let is_in_log = index + 1 >= self.raw.store().cache.first_index();
-        if message.term < self.raw.raft.term || index < damage.wanted || !is_in_log {
+        if message.term < self.raw.raft.term || index < corruption.wanted || !is_in_log {
             return;
         }
         effects.snapshot_fetches.push(FetchSnapshot { manifest: manifest.clone() });
@@ -317,7 +317,7 @@ impl RaftReplica {
     /// Replaces the state with a verified snapshot, once the local log is committed up to it and the state machine has
     /// drained.
     pub(super) fn repair_if_idle(&mut self, effects: &mut Effects) {
-        let (Some(incoming), Some(damage)) = (&mut self.incoming, &mut self.damage) else { return };
+        let (Some(incoming), Some(corruption)) = (&mut self.incoming, &mut self.corruption) else { return };
         let manifest = &incoming.manifest;
         // The entries that follow the new state must survive a crash.
         let log = &self.raw.raft.raft_log;
@@ -325,13 +325,13 @@ impl RaftReplica {
         if !incoming.is_repair || incoming.phase != Phase::Verified || !is_reached {
             return;
         }
-        if damage.machine == Machine::Runs {
-            damage.machine = Machine::Stopping(self.apply_sent);
+        if corruption.machine == Machine::Runs {
+            corruption.machine = Machine::Stopping(self.apply_sent);
         }
-        if matches!(damage.machine, Machine::Stopping(last) if self.applied < last) {
+        if matches!(corruption.machine, Machine::Stopping(last) if self.applied < last) {
             return;
         }
-        damage.machine = Machine::Stopped;
+        corruption.machine = Machine::Stopped;
         incoming.phase = Phase::Repairing;
         self.outstanding_io += 1;
         effects.installs.push(InstallSnapshot {

@@ -217,7 +217,7 @@ impl RaftReplica {
         assert_eq!(self.applied, self.apply_sent, "nothing is applied during an installation (I3)");
         self.raw.advance_apply_to(self.applied);
         // All rows were replaced.
-        self.damage = None;
+        self.corruption = None;
         self.is_status_due = true;
     }
 
@@ -297,7 +297,7 @@ impl RaftReplica {
         effects.releases.extend(offers.take_releases());
         // A corrupt state cannot be sent; another leader will create the snapshot.
         let begun =
-            if self.damage.is_some() { vec![] } else { offers.begin_snapshots(self.applied) };
+            if self.corruption.is_some() { vec![] } else { offers.begin_snapshots(self.applied) };
         for to in begun {
             let (Some(&node), Some(&here)) =
                 (self.table.get(&to), self.table.get(&self.replica_id.0))

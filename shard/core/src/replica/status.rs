@@ -14,7 +14,7 @@ impl RaftReplica {
         let (role, term, leader) = self.view();
         let leads = role == Role::Leader;
         let members = if leads { self.member_progress() } else { Vec::new() };
-        let (lag_max, silent_members) = self.lag(&members);
+        let (lag_max, unresponsive_members) = self.lag(&members);
         let replicas = self.table.iter();
         ReplicaStatus {
             shard: self.shard,
@@ -31,7 +31,7 @@ impl RaftReplica {
                 .collect(),
             voters: self.voters(),
             lag_max,
-            silent_members,
+            unresponsive_members,
             behind: self.behind(),
             needs_snapshot: self.needs_snapshot(),
             conf_state: self.conf_state(),
@@ -43,7 +43,7 @@ impl RaftReplica {
             snapshot: self.snapshot_phase(),
             is_hibernated: false,
             is_quiesced: self.is_quiesced(),
-            is_damaged: self.damage.is_some(),
+            is_corrupt: self.corruption.is_some(),
             is_conf_durable: self.is_conf_durable(),
         }
     }

@@ -106,7 +106,7 @@ fn unknown_peers_and_local_messages_are_rejected_traps_11_15_23() {
 
 #[test]
 fn unknown_peer_with_stale_term_learns_current_term() {
-    for (kind, answer) in [
+    for (kind, reply) in [
         (MessageType::MsgRequestPreVote, MessageType::MsgRequestPreVoteResponse),
         (MessageType::MsgHeartbeat, MessageType::MsgAppendResponse),
         (MessageType::MsgAppend, MessageType::MsgAppendResponse),
@@ -117,7 +117,7 @@ fn unknown_peer_with_stale_term_learns_current_term() {
         assert_eq!((reported.node, reported.message.to), (NodeId(2), ReplicaId(9)));
         let reported =
             Message::decode(reported.message.payload.as_slice()).expect("it was just encoded");
-        assert_eq!((reported.get_msg_type(), reported.term), (answer, 5), "{kind:?}");
+        assert_eq!((reported.get_msg_type(), reported.term), (reply, 5), "{kind:?}");
         assert_eq!((replica.status().role, replica.status().term), (Role::Follower, 5));
     }
 }
@@ -344,7 +344,7 @@ fn corrupt_leader_ignores_healthy_voter_with_full_disk() {
         let mut replica = replica();
         replica.raw.raft.become_candidate();
         replica.raw.raft.become_leader();
-        replica.damaged(false);
+        replica.corrupt(false);
         // Replica 2 is healthy and behind; replica 3 is corrupt too, and has more entries.
         for (id, matched) in [(2, 5), (3, 6)] {
             let progress = replica.raw.raft.mut_prs().get_mut(id).unwrap();
@@ -360,12 +360,12 @@ fn corrupt_leader_ignores_healthy_voter_with_full_disk() {
 
 #[test]
 fn corrupt_replica_ignores_leadership_transfer() {
-    for (is_damaged, role) in [(false, Role::Candidate), (true, Role::Follower)] {
+    for (is_corrupt, role) in [(false, Role::Candidate), (true, Role::Follower)] {
         let mut replica = replica();
         report(&mut replica, 2, MessageType::MsgHeartbeat, |_| {});
-        if is_damaged {
+        if is_corrupt {
             // It still applies entries, and could be elected.
-            replica.damaged(false);
+            replica.corrupt(false);
         }
         report(&mut replica, 2, MessageType::MsgTimeoutNow, |_| {});
         assert_eq!(replica.status().role, role);
@@ -375,7 +375,7 @@ fn corrupt_replica_ignores_leadership_transfer() {
 #[test]
 fn repair_files_are_reused_for_raft_snapshot() {
     let mut replica = replica();
-    replica.damaged(true);
+    replica.corrupt(true);
     let manifest = SnapshotManifest {
         id: SnapshotId([1; 16]),
         cluster: ledger_types::ClusterId([0; 16]),

@@ -103,7 +103,7 @@ impl RaftReplica {
     /// True if the log may be worth truncating: enough of it is applied, or it is large or old.
     fn is_log_long(&self) -> bool {
         // The snapshot that replaces a corrupt state will resume from somewhere in the current log.
-        if self.is_frozen() || self.damage.is_some() {
+        if self.is_frozen() || self.corruption.is_some() {
             return false;
         }
         let cache = &self.raw.store().cache;

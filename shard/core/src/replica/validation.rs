@@ -15,7 +15,7 @@ use super::storage::{checksum_of, kind_of};
 use crate::command::check_entry_data;
 use crate::effects::{Now, RaftMessage};
 use crate::entry::{CHECKSUM_DIFFERS, EntryKind, entry_checksum};
-use crate::refused_message::MessageFault;
+use crate::rejected_message::MessageFault;
 
 /// Maximum rate of terms and entries of a shard per millisecond, as a power of two.
 const GROWTH_PER_MS_LOG2: u32 = 16;

@@ -155,8 +155,8 @@ fn values_round_trip_and_reject_corruption() {
     assert_eq!(decode_raft_entry(9, &bytes), Ok(entry()), "a row of a build without checksums");
     let mut wrong_kind = bytes.clone();
     wrong_kind[9] = 77;
-    for damaged in [&bytes[..9], &wrong_kind, &[2]] {
-        assert!(decode_raft_entry(9, damaged).is_err());
+    for corrupt in [&bytes[..9], &wrong_kind, &[2]] {
+        assert!(decode_raft_entry(9, corrupt).is_err());
     }
 }
 

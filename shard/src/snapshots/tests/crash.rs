@@ -180,7 +180,7 @@ fn corrupt_snapshot_files_block_only_their_shard() {
     let directory = crashed(&all.node);
     let staged = incoming_directory(directory.path(), all.manifest.id);
     let last = all.manifest.files.len() as u32 - 1;
-    let refused = |what: &str| {
+    let rejected = |what: &str| {
         let store = open_store(directory.path());
         boot::load(&store, RECEIVER.node).unwrap();
         assert_eq!(marked_shards(&store).unwrap(), [SHARD], "{what}");
@@ -194,18 +194,18 @@ fn corrupt_snapshot_files_block_only_their_shard() {
     let mut bytes = whole.clone();
     *bytes.last_mut().unwrap() ^= 1;
     fs::write(&path, &bytes).unwrap();
-    refused("does not match its digest");
+    rejected("does not match its digest");
     fs::write(&path, &whole[..whole.len() - 1]).unwrap();
-    refused("invalid record framing");
+    rejected("invalid record framing");
     fs::remove_file(&path).unwrap();
-    refused("failed to read");
+    rejected("failed to read");
     fs::write(&path, &whole).unwrap();
     let path = staged.join("manifest");
     let manifest = fs::read(&path).unwrap();
     fs::write(&path, &manifest[1..]).unwrap();
-    refused("does not match the install marker");
+    rejected("does not match the install marker");
     fs::remove_file(&path).unwrap();
-    refused("is missing");
+    rejected("is missing");
     // Once the file is repaired, the installation continues.
     fs::write(&path, &manifest).unwrap();
     let store = open_store(directory.path());

@@ -54,8 +54,8 @@ fn destruction_resumes_at_startup_and_shard_can_be_recreated() {
         begun(&node.store, steps);
         let next = Replica { replica_id: ReplicaId(8), node: SENDER.node };
         let next = ReplicaBoot::added_replica(SHARD, next.replica_id, vec![next]);
-        let refused = boot::create_shard(&node.store, &next, &[]).unwrap_err();
-        assert!(matches!(refused, BootError::Exists { shard: SHARD }), "{refused}");
+        let rejected = boot::create_shard(&node.store, &next, &[]).unwrap_err();
+        assert!(matches!(rejected, BootError::Exists { shard: SHARD }), "{rejected}");
 
         let Node { directory, store, .. } = node;
         drop(store);

@@ -34,7 +34,7 @@ fn a_large_snapshot_is_created_verified_and_installed_in_little_memory() {
     if let Some(directory) = std::env::var_os(SOURCE_VARIABLE) {
         return measure(Path::new(&directory));
     }
-    let source = Node::founder(SENDER);
+    let source = Node::initial_member(SENDER);
     source.apply(SHARD, &[entry(6, &[create(VAULTS[0])])]);
     for number in 0..VALUES {
         let mut value = vec![0; VALUE_BYTES];

@@ -140,12 +140,12 @@ fn unresumable_snapshots_are_removed_at_startup() {
     let kept = incoming_directory(node.directory.path(), manifest.id);
     let without = incoming_directory(node.directory.path(), SnapshotId([1; 16]));
     fs::create_dir_all(&without).unwrap();
-    let damaged = incoming_directory(node.directory.path(), SnapshotId([2; 16]));
-    fs::create_dir_all(&damaged).unwrap();
-    fs::write(damaged.join("manifest"), b"no manifest").unwrap();
+    let corrupt = incoming_directory(node.directory.path(), SnapshotId([2; 16]));
+    fs::create_dir_all(&corrupt).unwrap();
+    fs::write(corrupt.join("manifest"), b"no manifest").unwrap();
     let misplaced = incoming_directory(node.directory.path(), SnapshotId([5; 16]));
     copy_directory(&kept, &misplaced);
     let snapshots = node.snapshots();
-    assert!(kept.exists() && !without.exists() && !damaged.exists() && !misplaced.exists());
+    assert!(kept.exists() && !without.exists() && !corrupt.exists() && !misplaced.exists());
     assert!(snapshots.receive(&manifest).unwrap().bytes() > 0);
 }

@@ -12,7 +12,7 @@ use crate::Fatal;
 use crate::corruption::CorruptReplicas;
 use crate::ingress::{Event, ExclusiveJob};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn start(node: &Node, snapshots: Arc<SnapshotStore>) -> (Workers, Receiver<Event>) {
     start_with(node, snapshots, Fatal::new(|reason| panic!("fatal: {reason}")))
@@ -31,7 +31,7 @@ fn start_with(
         applier: node.applier.clone(),
         events,
         metrics: node.metrics.clone(),
-        damages: Arc::new(CorruptReplicas::new(bounded(16).0, node.metrics.clone())),
+        corruptions: Arc::new(CorruptReplicas::new(bounded(16).0, node.metrics.clone())),
         scrub_bytes_per_second: 0,
         fatal,
     };
@@ -49,7 +49,7 @@ fn installation(manifest: &SnapshotManifest, ready: u64) -> ExclusiveJob {
 }
 
 fn control(events: &Receiver<Event>) -> Input {
-    match events.recv_timeout(PATIENCE) {
+    match events.recv_timeout(WAIT_TIMEOUT) {
         Ok(Event::Control(input)) => input,
         _ => panic!("timed out waiting for an event"),
     }
@@ -88,7 +88,7 @@ fn workers_create_install_and_report_snapshots() {
     creators.release(manifest.id);
     assert_eq!(outgoing.outgoing(manifest.id), None);
     drop((creators, installers));
-    assert!(creator_events.recv_timeout(PATIENCE).is_err(), "all senders are dropped");
+    assert!(creator_events.recv_timeout(WAIT_TIMEOUT).is_err(), "all senders are dropped");
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn workers_never_install_unverified_snapshot() {
     });
     let (workers, _events) = start_with(&node, snapshots, fatal);
     workers.exclusive().push(installation(&manifest, 1));
-    let reason = end.recv_timeout(PATIENCE).unwrap();
+    let reason = end.recv_timeout(WAIT_TIMEOUT).unwrap();
     assert!(reason.contains("was not verified"), "{reason}");
     assert_eq!(rows_of(&node.store, Family::Latest), []);
     drop(workers);
@@ -122,7 +122,7 @@ fn workers_destroy_only_the_named_replica_and_its_snapshots() {
     workers.exclusive().push(ExclusiveJob::Destroy(ENDED));
     let begin = Instant::now();
     while source.metrics.snapshot().replicas_destroyed == 0 {
-        assert!(begin.elapsed() < PATIENCE, "it is not destroyed");
+        assert!(begin.elapsed() < WAIT_TIMEOUT, "it is not destroyed");
         std::thread::sleep(Duration::from_millis(1));
     }
     assert_ne!(state_of(&source.store), before);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ledger_proto::internal::RefusalReason;
+use ledger_proto::internal::RejectionReason;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
@@ -14,8 +14,8 @@ use crate::membership::promises::{
     BootstrapState, PromiseRejection, PromiseWrite, decide_adopt, decide_promise,
 };
 
-fn founder(number: u8) -> Founder {
-    Founder {
+fn initial_member(number: u8) -> InitialMember {
+    InitialMember {
         name: format!("n{number}"),
         store: StoreId([number; 16]),
         public_key: [number; 32],
@@ -24,18 +24,18 @@ fn founder(number: u8) -> Founder {
     }
 }
 
-fn genesis(cluster: u8, founders: &[u8]) -> GenesisPromise {
-    let founders = founders.iter().map(|number| founder(*number)).collect();
-    GenesisPromise::new(ClusterId([cluster; 16]), "d".to_owned(), 1, founders).expect("valid")
+fn genesis(cluster: u8, initial_members: &[u8]) -> GenesisPromise {
+    let initial_members = initial_members.iter().map(|number| initial_member(*number)).collect();
+    GenesisPromise::new(ClusterId([cluster; 16]), "d".to_owned(), 1, initial_members).expect("valid")
 }
 
 fn peer(number: u8, expect: usize) -> PeerView {
-    PeerView { founder: founder(number), expect, cluster: None, promise: None }
+    PeerView { initial_member: initial_member(number), expect, cluster: None, promise: None }
 }
 
 fn view(me: u8, expect: usize, peers: &[u8]) -> BootstrapView {
     BootstrapView {
-        me: founder(me),
+        me: initial_member(me),
         expect,
         promise: None,
         peers: peers.iter().map(|number| peer(*number, expect)).collect(),
@@ -43,7 +43,7 @@ fn view(me: u8, expect: usize, peers: &[u8]) -> BootstrapView {
         is_list_complete: true,
         is_stable: false,
         is_proposer_gone: false,
-        silent_initial_members: 0,
+        unresponsive_initial_members: 0,
     }
 }
 
@@ -56,9 +56,9 @@ fn promise_is_abandoned_only_if_no_member_can_have_adopted_it() {
     held.peers[0].promise.clone_from(&held.promise);
     assert_eq!(next_step(&held), waits, "it was there a moment ago");
     held.is_proposer_gone = true;
-    held.silent_initial_members = 1;
+    held.unresponsive_initial_members = 1;
     assert_eq!(next_step(&held), waits, "another initial member may have adopted it");
-    held.silent_initial_members = 0;
+    held.unresponsive_initial_members = 0;
     assert_eq!(next_step(&held), Step::Abandon);
     held.peers[0].cluster = Some(ClusterId([7; 16]));
     assert_eq!(next_step(&held), Step::Complete);
@@ -69,17 +69,17 @@ fn promise_is_abandoned_only_if_no_member_can_have_adopted_it() {
 
 #[test]
 fn proposer_is_node_with_lowest_name() {
-    let founders: Vec<Founder> = (1..=3).map(founder).collect();
-    assert_eq!(next_step(&view(1, 3, &[3, 2])), Step::Propose(founders));
+    let initial_members: Vec<InitialMember> = (1..=3).map(initial_member).collect();
+    assert_eq!(next_step(&view(1, 3, &[3, 2])), Step::Propose(initial_members));
     let name = "n1".to_owned();
     assert_eq!(next_step(&view(2, 3, &[1, 3])), Step::Wait(WaitReason::Proposer { name }));
     assert_eq!(next_step(&view(4, 3, &[1, 2, 3])), Step::Wait(WaitReason::Cluster));
-    assert_eq!(next_step(&view(1, 1, &[])), Step::Propose(vec![founder(1)]));
+    assert_eq!(next_step(&view(1, 1, &[])), Step::Propose(vec![initial_member(1)]));
 }
 
 #[test]
 fn bootstrap_waits_for_enough_initial_members() {
-    let waits = Step::Wait(WaitReason::Founders { present: 2 });
+    let waits = Step::Wait(WaitReason::InitialMembers { present: 2 });
     assert_eq!(next_step(&view(1, 3, &[2])), waits);
 }
 
@@ -113,7 +113,7 @@ fn bootstrap_joins_existing_cluster_and_fails_on_two() {
 #[test]
 fn bootstrap_reports_duplicate_names_and_mismatched_expect() {
     let mut twins = view(1, 2, &[2, 3]);
-    twins.peers[1].founder.name = "n2".to_owned();
+    twins.peers[1].initial_member.name = "n2".to_owned();
     assert_eq!(next_step(&twins), Step::Wait(WaitReason::SameName { name: "n2".to_owned() }));
     let mut other = view(1, 2, &[2]);
     other.peers[0].expect = 3;
@@ -162,7 +162,7 @@ fn proposer_withdraws_genesis_that_cannot_complete() {
     outranking.peers[0].promise = Some(genesis(1, &[3, 4, 5]));
     assert_eq!(next_step(&outranking), Step::Drive, "the other proposer yields");
     let mut wiped = proposer.clone();
-    wiped.peers[1].founder.store = StoreId([99; 16]);
+    wiped.peers[1].initial_member.store = StoreId([99; 16]);
     assert_eq!(next_step(&wiped), Step::Release);
     let mut moved = proposer.clone();
     moved.me.address = "elsewhere:1".to_owned();
@@ -174,7 +174,7 @@ fn proposer_withdraws_genesis_that_cannot_complete() {
 #[test]
 fn promises_are_exclusive() {
     let promise = genesis(7, &[1, 2, 3]);
-    let two = &founder(2);
+    let two = &initial_member(2);
     assert_eq!(
         decide_promise(&BootstrapState::Alone, two, 3, None, &promise),
         Ok(PromiseWrite::Genesis)
@@ -184,26 +184,26 @@ fn promises_are_exclusive() {
     let reason =
         |response: Result<PromiseWrite, PromiseRejection>| response.expect_err("refused").reason;
     let other = genesis(8, &[1, 2, 3]);
-    assert_eq!(reason(decide_promise(&held, two, 3, None, &other)), RefusalReason::OtherPromise);
-    assert_eq!(reason(decide_adopt(&held, &other)), RefusalReason::OtherPromise);
-    assert_eq!(reason(decide_adopt(&BootstrapState::Alone, &promise)), RefusalReason::OtherPromise);
+    assert_eq!(reason(decide_promise(&held, two, 3, None, &other)), RejectionReason::OtherPromise);
+    assert_eq!(reason(decide_adopt(&held, &other)), RejectionReason::OtherPromise);
+    assert_eq!(reason(decide_adopt(&BootstrapState::Alone, &promise)), RejectionReason::OtherPromise);
     assert_eq!(decide_adopt(&held, &promise), Ok(PromiseWrite::Genesis));
     let member = BootstrapState::Member(promise.cluster());
     assert_eq!(decide_adopt(&member, &promise), Ok(PromiseWrite::Nothing));
-    let bootstrapped = RefusalReason::AlreadyBootstrapped;
+    let bootstrapped = RejectionReason::AlreadyBootstrapped;
     assert_eq!(reason(decide_promise(&member, two, 3, None, &other)), bootstrapped);
     let alone = &BootstrapState::Alone;
     assert_eq!(
-        reason(decide_promise(alone, &founder(5), 3, None, &promise)),
-        RefusalReason::UnknownStore
+        reason(decide_promise(alone, &initial_member(5), 3, None, &promise)),
+        RejectionReason::UnknownStore
     );
-    assert_eq!(reason(decide_promise(alone, two, 2, None, &promise)), RefusalReason::Malformed);
+    assert_eq!(reason(decide_promise(alone, two, 2, None, &promise)), RejectionReason::Malformed);
     assert_eq!(
-        reason(decide_promise(alone, &founder(1), 3, None, &promise)),
-        RefusalReason::OtherPromise
+        reason(decide_promise(alone, &initial_member(1), 3, None, &promise)),
+        RejectionReason::OtherPromise
     );
     let seen = Some(ClusterId([1; 16]));
-    assert_eq!(reason(decide_promise(alone, two, 3, seen, &promise)), RefusalReason::OtherCluster);
+    assert_eq!(reason(decide_promise(alone, two, 3, seen, &promise)), RejectionReason::OtherCluster);
 }
 
 /// A message in flight.
@@ -216,7 +216,7 @@ enum Message {
 
 /// A simulated node. Its bootstrap state (`standing`) is durable; the rest is lost in a crash.
 struct Node {
-    founder: Founder,
+    initial_member: InitialMember,
     standing: BootstrapState,
     seen: Option<ClusterId>,
     pending_join: Option<ClusterId>,
@@ -241,7 +241,7 @@ impl World {
         let count: u8 = random.random_range(1..=6);
         let expect = random.random_range(1..=usize::from(count));
         let node = |number| Node {
-            founder: founder(number),
+            initial_member: initial_member(number),
             standing: BootstrapState::Alone,
             seen: None,
             pending_join: None,
@@ -278,7 +278,7 @@ impl World {
             _ => None,
         };
         let response = PeerView {
-            founder: other.founder.clone(),
+            initial_member: other.initial_member.clone(),
             expect: self.expect,
             cluster,
             promise: other.standing.promise().cloned(),
@@ -289,8 +289,8 @@ impl World {
     }
 
     fn finish_round(&mut self, i: usize, is_stable: bool) {
-        let heard = self.nodes[i].round.as_ref().map_or(0, |(_, responses)| responses.len());
-        let is_too_soon = heard + 1 < self.expect && self.random.random_ratio(3, 4);
+        let received = self.nodes[i].round.as_ref().map_or(0, |(_, responses)| responses.len());
+        let is_too_soon = received + 1 < self.expect && self.random.random_ratio(3, 4);
         if is_too_soon {
             return;
         }
@@ -300,7 +300,7 @@ impl World {
             return;
         }
         let view = BootstrapView {
-            me: self.nodes[i].founder.clone(),
+            me: self.nodes[i].initial_member.clone(),
             expect: self.expect,
             promise: held.promise().cloned(),
             unanswered: self.nodes.len() - 1 - responses.len(),
@@ -309,7 +309,7 @@ impl World {
             is_stable,
             // A proposer counts as gone only after a timeout, and these schedules have no clock.
             is_proposer_gone: false,
-            silent_initial_members: 0,
+            unresponsive_initial_members: 0,
         };
         match next_step(&view) {
             Step::Join(cluster) => {
@@ -322,12 +322,12 @@ impl World {
                 self.released += 1;
             }
             Step::Drive => self.drive(i, held.promise().expect("held").clone()),
-            Step::Propose(founders) => {
+            Step::Propose(initial_members) => {
                 self.counter += 1;
                 let mut id = [0; 16];
                 self.random.fill(&mut id[..8]);
                 id[8..].copy_from_slice(&self.counter.to_be_bytes());
-                let promise = GenesisPromise::new(ClusterId(id), "d".to_owned(), 1, founders);
+                let promise = GenesisPromise::new(ClusterId(id), "d".to_owned(), 1, initial_members);
                 self.nodes[i].standing = BootstrapState::Promised(promise.expect("valid"));
             }
             Step::Wait(_) | Step::Abandon => {}
@@ -338,9 +338,9 @@ impl World {
     fn drive(&mut self, i: usize, promise: GenesisPromise) {
         self.counter += 1;
         let drive = self.counter;
-        let own = self.nodes[i].founder.store;
+        let own = self.nodes[i].initial_member.store;
         for j in 0..self.nodes.len() {
-            if j != i && promise.node_of(self.nodes[j].founder.store).is_some() {
+            if j != i && promise.node_of(self.nodes[j].initial_member.store).is_some() {
                 let message = Message::Promise { drive, from: i, promise: promise.clone() };
                 self.messages.push((j, message));
             }
@@ -351,7 +351,7 @@ impl World {
 
     fn count_promises(&mut self, i: usize) {
         let all = |(_, promise, by): &(u64, GenesisPromise, BTreeSet<StoreId>)| {
-            by.len() == promise.founders().len()
+            by.len() == promise.initial_members().len()
         };
         let Some((_, promise, _)) = self.nodes[i].driving.take_if(|driving| all(driving)) else {
             return;
@@ -359,13 +359,13 @@ impl World {
         if self.nodes[i].standing.promise() != Some(&promise) {
             return;
         }
-        for founder in promise.founders() {
-            let node = self.nodes.iter().find(|node| node.founder == *founder).expect("a node");
+        for initial_member in promise.initial_members() {
+            let node = self.nodes.iter().find(|node| node.initial_member == *initial_member).expect("a node");
             assert_eq!(node.standing.promise(), Some(&promise), "adopted without all promises");
         }
         self.adopt(i, &promise);
         for j in 0..self.nodes.len() {
-            if j != i && promise.node_of(self.nodes[j].founder.store).is_some() {
+            if j != i && promise.node_of(self.nodes[j].initial_member.store).is_some() {
                 self.messages.push((j, Message::Adopt { promise: promise.clone() }));
             }
         }
@@ -382,14 +382,14 @@ impl World {
             Message::Promise { drive, from, promise } => {
                 let node = &mut self.nodes[to];
                 let Ok(write) =
-                    decide_promise(&node.standing, &node.founder, self.expect, node.seen, &promise)
+                    decide_promise(&node.standing, &node.initial_member, self.expect, node.seen, &promise)
                 else {
                     return;
                 };
                 if write == PromiseWrite::Genesis {
                     node.standing = BootstrapState::Promised(promise);
                 }
-                let by = node.founder.store;
+                let by = node.initial_member.store;
                 self.messages.push((from, Message::Promised { drive, by }));
             }
             Message::Promised { drive, by } => {

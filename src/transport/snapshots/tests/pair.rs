@@ -22,7 +22,7 @@ use crate::membership::{Membership, PeerResolver as _};
 use crate::shards::block_feed::BlockFeed;
 use crate::shards::propose_own;
 use crate::transport::snapshots::Requester;
-use crate::transport::test_nodes::{PATIENCE, TestResolver};
+use crate::transport::test_nodes::{WAIT_TIMEOUT, TestResolver};
 
 pub(super) const CLUSTER: ClusterId = ClusterId([0xcc; 16]);
 pub(super) const SHARD: ShardId = ShardId(3);
@@ -72,7 +72,7 @@ impl SnapshotFetcher for Wishes {
 /// A node in this process.
 pub(super) struct Member {
     pub(super) driver: Driver,
-    pub(super) asking: Requester,
+    pub(super) requesting: Requester,
     wishes: mpsc::Receiver<FetchSnapshot>,
     _folder: TempDir,
 }
@@ -88,8 +88,8 @@ impl Pair {
     /// Fills a shard, adds a replica to it and waits for the manifest that the new replica gets.
     pub(super) async fn start() -> Pair {
         let wires = Arc::new(DirectNetwork::default());
-        let founding = ReplicaBoot::new_shard(SHARD, SENDING.replica_id, vec![SENDING]);
-        let sender = Member::start(SENDER, founding, &wires);
+        let bootstrapping = ReplicaBoot::new_shard(SHARD, SENDING.replica_id, vec![SENDING]);
+        let sender = Member::start(SENDER, bootstrapping, &wires);
         let shards = sender.driver.handle();
         until("the shard has a leader", || {
             shards.leader(SHARD).is_some_and(|(role, ..)| role == ledger_shard::Role::Leader)
@@ -105,7 +105,7 @@ impl Pair {
             status.conf_state.learners == [RECEIVING.replica_id.0]
         })
         .await;
-        let wish = tokio::time::timeout(PATIENCE, receiver.wishes.recv()).await;
+        let wish = tokio::time::timeout(WAIT_TIMEOUT, receiver.wishes.recv()).await;
         let manifest = wish.expect("the leader sends a snapshot").expect("open").manifest;
         assert!(manifest.bytes() > 2 << 20, "{} bytes are too few to cut", manifest.bytes());
         Pair { sender, receiver, manifest }
@@ -114,8 +114,8 @@ impl Pair {
     /// A resolver with both nodes, and the sender at this address.
     pub(super) fn resolver(&self, address: &str) -> Arc<TestResolver> {
         let resolver = TestResolver::default();
-        resolver.set(SENDER, address, Membership::Member(self.sender.asking.store));
-        resolver.set(RECEIVER, "127.0.0.1:1", Membership::Member(self.receiver.asking.store));
+        resolver.set(SENDER, address, Membership::Member(self.sender.requesting.store));
+        resolver.set(RECEIVER, "127.0.0.1:1", Membership::Member(self.receiver.requesting.store));
         assert_eq!(resolver.address(SENDER).as_deref(), Some(address));
         Arc::new(resolver)
     }
@@ -132,7 +132,7 @@ impl Member {
         let store = Store::open(folder.path(), None, &config).expect("a store");
         store.join_cluster(CLUSTER).expect("a fresh store joins");
         boot::create_shard(&store, &record, &[]).expect("a new shard");
-        let asking = Requester { cluster: CLUSTER, node, store: store.id() };
+        let requesting = Requester { cluster: CLUSTER, node, store: store.id() };
         let (wished, wishes) = mpsc::channel(4);
         let parts = DriverParts {
             store: Arc::new(store),
@@ -149,7 +149,7 @@ impl Member {
         config.core.tick_ms = 20;
         let driver = Driver::start(parts, config).expect("a driver");
         wires.handles.lock().insert(node, driver.handle());
-        Member { driver, asking, wishes, _folder: folder }
+        Member { driver, requesting, wishes, _folder: folder }
     }
 }
 
@@ -205,7 +205,7 @@ fn command(kind: CommandKind, body: &[u8]) -> Vec<u8> {
 pub(super) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let begun = Instant::now();
     while !condition() {
-        assert!(begun.elapsed() < PATIENCE, "never happened: {what}");
+        assert!(begun.elapsed() < WAIT_TIMEOUT, "never happened: {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use ledger_proto::convert::snapshots::Piece;
-use ledger_proto::internal::fetch_response::Answer;
+use ledger_proto::convert::snapshots::Fragment;
+use ledger_proto::internal::fetch_response::Reply;
 use ledger_proto::internal::snapshots_server::{Snapshots, SnapshotsServer};
 use ledger_proto::internal::{FetchRequest, FetchResponse, HoldRequest, HoldResponse};
 use ledger_shard::SnapshotId;
@@ -17,7 +17,7 @@ use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::{Request, Response, Status};
 
 use crate::transport::snapshots::{SnapshotReports, SnapshotServer, SnapshotService};
-use crate::transport::test_nodes::PATIENCE;
+use crate::transport::test_nodes::WAIT_TIMEOUT;
 
 /// Records all reports.
 pub(super) struct ReportLog {
@@ -36,7 +36,7 @@ impl ReportLog {
     pub(super) async fn ends(&self, count: usize) -> Vec<(ShardId, SnapshotId, bool)> {
         let mut changes = self.changes.subscribe();
         let reached = changes.wait_for(|_| self.fetched.lock().len() >= count);
-        let reached = tokio::time::timeout(PATIENCE, reached).await;
+        let reached = tokio::time::timeout(WAIT_TIMEOUT, reached).await;
         assert!(matches!(reached, Ok(Ok(_))), "no {count} fetches ended");
         self.fetched.lock().clone()
     }
@@ -123,9 +123,9 @@ type Outcome = Result<FetchResponse, Status>;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Behaviour {
     /// Sends a chunk that does not match its digest.
-    Damages,
+    Corruptions,
     /// Ends the stream at once.
-    SaysNothing,
+    Unresponsive,
     /// Keeps the stream open and sends nothing.
     Hangs,
 }
@@ -134,13 +134,13 @@ pub(super) enum Behaviour {
 #[derive(Clone)]
 pub(super) struct BadSender {
     behaviour: Behaviour,
-    pub(super) asked: Arc<Mutex<Vec<Vec<u8>>>>,
+    pub(super) requested: Arc<Mutex<Vec<Vec<u8>>>>,
     hanging: Arc<Mutex<Vec<mpsc::Sender<Outcome>>>>,
 }
 
 impl BadSender {
     pub(super) async fn listen(behaviour: Behaviour) -> (BadSender, String) {
-        let sender = BadSender { behaviour, asked: Arc::default(), hanging: Arc::default() };
+        let sender = BadSender { behaviour, requested: Arc::default(), hanging: Arc::default() };
         let address = serve(SnapshotsServer::new(sender.clone())).await;
         (sender, address)
     }
@@ -155,16 +155,16 @@ impl Snapshots for BadSender {
         request: Request<FetchRequest>,
     ) -> Result<Response<Self::FetchStream>, Status> {
         let FetchRequest { snapshot_id, file, offset, .. } = request.into_inner();
-        self.asked.lock().push(snapshot_id);
+        self.requested.lock().push(snapshot_id);
         let (responses, reply) = mpsc::channel(1);
         match self.behaviour {
-            Behaviour::Damages => {
+            Behaviour::Corruptions => {
                 let data = bytes::Bytes::from_static(b"nonsense");
-                let piece = Piece { file, offset, data, digest: Digest::ZERO };
-                let response = FetchResponse { answer: Some(Answer::Chunk(piece.into())) };
+                let fragment = Fragment { file, offset, data, digest: Digest::ZERO };
+                let response = FetchResponse { reply: Some(Reply::Chunk(fragment.into())) };
                 responses.try_send(Ok(response)).expect("the channel is new");
             }
-            Behaviour::SaysNothing => {}
+            Behaviour::Unresponsive => {}
             Behaviour::Hangs => self.hanging.lock().push(responses),
         }
         Ok(Response::new(ReceiverStream::new(reply)))

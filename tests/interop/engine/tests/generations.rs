@@ -56,7 +56,7 @@ async fn read(client: &LedgerClient, place: (OrganizationSlug, VaultSlug), key: 
     String::from_utf8(value.unwrap()).unwrap()
 }
 
-fn refusal<T: std::fmt::Debug>(outcome: Result<T, SdkError>) -> (String, String) {
+fn rejection<T: std::fmt::Debug>(outcome: Result<T, SdkError>) -> (String, String) {
     match outcome.unwrap_err() {
         SdkError::Rpc { code, message, .. } => (format!("{code:?}"), message),
         other => panic!("{other:?}"),
@@ -127,7 +127,7 @@ async fn organization_appears_as_older_namespace(cluster: &Cluster) {
     assert_eq!((first.len(), second.len(), last), (1, 1, None));
     client.update_vault(CALLER, organization, vault, None).await.unwrap();
     assert_eq!(
-        refusal(client.delete_organization(organization, CALLER).await).0,
+        rejection(client.delete_organization(organization, CALLER).await).0,
         "FailedPrecondition"
     );
     for vault in first.iter().chain(&second) {
@@ -139,11 +139,11 @@ async fn organization_appears_as_older_namespace(cluster: &Cluster) {
 
 async fn unsupported_calls_give_a_reason(cluster: &Cluster) {
     let client = newest(cluster, 0, None).await;
-    let (code, message) = refusal(client.get_user(CALLER).await);
+    let (code, message) = rejection(client.get_user(CALLER).await);
     assert!(code == "Unimplemented" && message.contains("entities"), "{code}: {message}");
     let dublin = Region::IE_EAST_DUBLIN;
     let made = client.create_organization("ie", dublin, CALLER, OrganizationTier::Free);
-    let (code, message) = refusal(made.await);
+    let (code, message) = rejection(made.await);
     assert!(code == "InvalidArgument" && message.contains("region"), "{code}: {message}");
 }
 

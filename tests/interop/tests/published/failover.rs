@@ -169,6 +169,6 @@ async fn watch_reopened_at_next_height_has_no_gap_or_duplicate() {
     for height in next..=written {
         assert_eq!(watch.next().await.unwrap().unwrap().height, height);
     }
-    let refused = last.watch_blocks(place.0, place.1, 0).await.map(|_| ());
-    assert_eq!(code_of(refused), "InvalidArgument");
+    let rejected = last.watch_blocks(place.0, place.1, 0).await.map(|_| ());
+    assert_eq!(code_of(rejected), "InvalidArgument");
 }

@@ -46,12 +46,12 @@ impl World {
 
     /// The node that leads a vault's shard, once there is one.
     pub(crate) async fn leader_of(&self, client: &LedgerClient, vault: i64) -> usize {
-        let asked = async || {
+        let requested = async || {
             let reported =
                 client.get_vault(self.namespace, vault).await.map_err(|e| e.to_string())?;
             reported.leader.ok_or_else(|| "nobody".to_owned())
         };
-        self.cluster.number_of(&eventually("the vault has a leader", asked).await)
+        self.cluster.number_of(&eventually("the vault has a leader", requested).await)
     }
 }
 
@@ -83,15 +83,15 @@ pub(crate) fn code_of<T: Debug>(outcome: Result<T, SdkError>) -> String {
     format!("{code:?}")
 }
 
-/// Retries `ask` until it succeeds.
-pub(crate) async fn eventually<T, E: Debug, F>(what: &str, mut ask: impl FnMut() -> F) -> T
+/// Retries `query` until it succeeds.
+pub(crate) async fn eventually<T, E: Debug, F>(what: &str, mut query: impl FnMut() -> F) -> T
 where
     F: Future<Output = Result<T, E>>,
 {
     let begun = Instant::now();
     loop {
-        match ask().await {
-            Ok(answer) => return answer,
+        match query().await {
+            Ok(reply) => return reply,
             Err(error) => assert!(begun.elapsed() < WAIT_MAX, "{what}: timed out: {error:?}"),
         }
         tokio::time::sleep(POLL_INTERVAL).await;

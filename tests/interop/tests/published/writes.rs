@@ -77,8 +77,8 @@ async fn batch_is_one_ordered_transaction(vault: &Vault) {
         vec![set("batch/a", "3")],
         vec![set_if("batch/a", "4", SetCondition::ValueEquals(b"2".to_vec()))],
     ];
-    let refused = vault.client.batch_write(vault.namespace, vault.vault, failing).await;
-    assert_eq!(code_of(refused), "FailedPrecondition");
+    let rejected = vault.client.batch_write(vault.namespace, vault.vault, failing).await;
+    assert_eq!(code_of(rejected), "FailedPrecondition");
     assert_eq!(vault.read("batch/a").await.as_deref(), Some("2"));
 }
 
@@ -169,8 +169,8 @@ async fn writes_conditions_and_reads_follow_sdk_semantics() {
     let own = Vault { client, namespace: world.namespace, vault: None };
     assert_eq!(own.write(vec![set("name", "a")]).await.unwrap(), 1);
     assert_eq!(own.read("name").await.as_deref(), Some("a"));
-    let refused = own.client.write(world.namespace, None, Vec::new()).await;
-    assert_eq!(code_of(refused), "InvalidArgument");
+    let rejected = own.client.write(world.namespace, None, Vec::new()).await;
+    assert_eq!(code_of(rejected), "InvalidArgument");
 }
 
 /// Increments one number with conditional writes, this many times.
@@ -182,7 +182,7 @@ async fn add(vault: &Vault, times: usize) {
             let condition = SetCondition::ValueEquals(now.into_bytes());
             match vault.write(vec![set_if("sum", &next, condition)]).await {
                 Ok(_) => break,
-                refused => assert_eq!(code_of(refused), "FailedPrecondition"),
+                rejected => assert_eq!(code_of(rejected), "FailedPrecondition"),
             }
         }
     }

@@ -181,7 +181,7 @@ async fn import(
             Some(Operation::CreateRelationship { resource, relation, subject }) => {
                 chunk.relationships.push(Relationship { resource, relation, subject });
             }
-            _ => return Err(Failure::refused("the snapshot has a key of an unknown kind")),
+            _ => return Err(Failure::rejected("the snapshot has a key of an unknown kind")),
         }
         if chunk.entities.len() + chunk.relationships.len() == CHUNK_ITEMS || bytes >= CHUNK_BYTES {
             (number, bytes) = (number + 1, 0);

@@ -145,7 +145,7 @@ async fn changed_since(client: &Client, vault: &VaultSummary) -> Result<Content,
 }
 
 fn decoded(block: &BlockBytes) -> Result<SavedBlock, Failure> {
-    let malformed = |error| Failure::refused(format!("a node sent a malformed block: {error}"));
+    let malformed = |error| Failure::rejected(format!("a node sent a malformed block: {error}"));
     let transactions = block.transactions.iter().map(|bytes| Transaction::decode(bytes));
     Ok(SavedBlock {
         header: BlockHeader::decode(&block.header).map_err(malformed)?,

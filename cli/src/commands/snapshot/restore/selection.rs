@@ -17,15 +17,15 @@ pub(super) fn selected<'a>(
     namespace: Option<&str>,
     vault: Option<u64>,
 ) -> Result<Vec<&'a VaultSummary>, Failure> {
-    let Some(asked) = namespace else { return Ok(data_vaults(manifest).collect()) };
-    let id = namespace_id(manifest, asked)?;
+    let Some(requested) = namespace else { return Ok(data_vaults(manifest).collect()) };
+    let id = namespace_id(manifest, requested)?;
     let mut vaults: Vec<&VaultSummary> =
         data_vaults(manifest).filter(|one| one.place.namespace == id).collect();
     let Some(vault) = vault else { return Ok(vaults) };
     if !vaults.iter().any(|one| one.place.vault == vault) {
         let there: Vec<String> = vaults.iter().map(|one| one.place.vault.to_string()).collect();
         return Err(Failure::failed(format!(
-            "namespace {asked:?} has no vault {vault} in the snapshot; it has {}",
+            "namespace {requested:?} has no vault {vault} in the snapshot; it has {}",
             there.join(", ")
         )));
     }
@@ -34,12 +34,12 @@ pub(super) fn selected<'a>(
 }
 
 /// Resolves a namespace argument against the snapshot.
-fn namespace_id(manifest: &Manifest, asked: &str) -> Result<u64, Failure> {
-    let choice = names::namespace(asked);
+fn namespace_id(manifest: &Manifest, requested: &str) -> Result<u64, Failure> {
+    let choice = names::namespace(requested);
     let is_meant = |place: &VaultMetadata| match choice {
         NamespaceChoice::Id(id) => place.namespace == id.0,
         NamespaceChoice::Name(name) => place.name == name,
-        NamespaceChoice::Either(id) => place.namespace == id.0 || place.name == asked,
+        NamespaceChoice::Either(id) => place.namespace == id.0 || place.name == requested,
     };
     let vaults = data_vaults(manifest).filter(|one| is_meant(&one.place));
     let found: BTreeSet<u64> = vaults.map(|one| one.place.namespace).collect();
@@ -49,14 +49,14 @@ fn namespace_id(manifest: &Manifest, asked: &str) -> Result<u64, Failure> {
         (None, _) => {
             let there: Vec<&str> = namespaces(manifest).into_values().collect();
             let there = if there.is_empty() { "none".to_owned() } else { there.join(", ") };
-            let problem = format!("the snapshot has no namespace {asked:?}; it has {there}");
+            let problem = format!("the snapshot has no namespace {requested:?}; it has {there}");
             Err(Failure::failed(problem))
         }
         _ => {
             let choices: Vec<String> = found.iter().map(|id| format!("id:{id}")).collect();
             let choices = choices.join(" or ");
             Err(Failure::usage(format!(
-                "{asked:?} matches more than one namespace in the snapshot: specify {choices}"
+                "{requested:?} matches more than one namespace in the snapshot: specify {choices}"
             )))
         }
     }
@@ -128,13 +128,13 @@ mod tests {
         let snapshot = manifest(&[(0, "", 0), (1, "acme", 0), (1, "acme", 4), (7, "globex", 0)]);
         // `_system` cannot be restored either.
         for name in ["nobody", "name:1", "id:2", "id:0", ""] {
-            let said = format!("the snapshot has no namespace {name:?}; it has acme, globex");
-            assert_eq!(chosen(&snapshot, Some(name), None), Err(said));
+            let output = format!("the snapshot has no namespace {name:?}; it has acme, globex");
+            assert_eq!(chosen(&snapshot, Some(name), None), Err(output));
         }
-        let said = chosen(&snapshot, Some("acme"), Some(2)).unwrap_err();
-        assert!(said.contains("no vault 2 ") && said.ends_with("it has 0, 4"), "{said}");
-        let said = chosen(&manifest(&[(0, "", 0)]), Some("acme"), None).unwrap_err();
-        assert!(said.ends_with("it has none"), "{said}");
+        let output = chosen(&snapshot, Some("acme"), Some(2)).unwrap_err();
+        assert!(output.contains("no vault 2 ") && output.ends_with("it has 0, 4"), "{output}");
+        let output = chosen(&manifest(&[(0, "", 0)]), Some("acme"), None).unwrap_err();
+        assert!(output.ends_with("it has none"), "{output}");
     }
 
     #[test]
@@ -143,9 +143,9 @@ mod tests {
         let numbered = manifest(&[(1, "acme", 0), (7, "1", 0)]);
         let renamed = manifest(&[(1, "acme", 0), (1, "old", 1), (7, "acme", 0)]);
         for (snapshot, name) in [(&numbered, "1"), (&renamed, "acme")] {
-            let refused = selected(snapshot, Some(name), None).unwrap_err();
-            assert!(refused.message().ends_with("specify id:1 or id:7"), "{refused}");
-            assert_eq!(refused.exit_code(), USAGE.into());
+            let rejected = selected(snapshot, Some(name), None).unwrap_err();
+            assert!(rejected.message().ends_with("specify id:1 or id:7"), "{rejected}");
+            assert_eq!(rejected.exit_code(), USAGE.into());
         }
         assert_eq!(chosen(&numbered, Some("name:1"), None).as_deref(), Ok("7/0"));
         // All vaults of the namespace are selected, whichever name they were backed up under.

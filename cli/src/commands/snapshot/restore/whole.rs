@@ -111,17 +111,17 @@ async fn check_target(client: &Client, manifest: &Manifest) -> Result<(), Failur
     for namespace in &there {
         let advice = "restore into a new cluster, or use --namespace with --as, or --in-place";
         let what = if is_deleted(&namespace) { "had a namespace" } else { "has a namespace" };
-        let refused = || {
+        let rejected = || {
             let (id, name) = (namespace.id, &namespace.name);
             Failure::failed(format!("the cluster {what} {id} named {name:?}: {advice}"))
         };
         // Other errors, such as an unresponsive node, say nothing about the cluster's data.
         let of_other_data = |error: ClientError| match error.reason() {
-            Some(Reason::InvalidArgument) => refused(),
+            Some(Reason::InvalidArgument) => rejected(),
             _ => error.into(),
         };
         if is_deleted(&namespace) || ours.get(&namespace.id.0) != Some(&namespace.name.as_str()) {
-            return Err(refused());
+            return Err(rejected());
         }
         let its = data_vaults(manifest).filter(|one| one.place.namespace == namespace.id.0);
         for vault in its.filter(|one| one.place.vault == 0) {
@@ -158,7 +158,7 @@ fn end(
 ) -> Result<RestoreEnd, Failure> {
     let (cluster, created_at) = (&manifest.cluster, Timestamp::from_seconds(manifest.created_at));
     let block_hash = hex::decode(&vault.block_hash).ok().and_then(|hash| Digest::from_slice(&hash));
-    let block_hash = block_hash.ok_or_else(|| Failure::refused("a block hash is malformed"))?;
+    let block_hash = block_hash.ok_or_else(|| Failure::rejected("a block hash is malformed"))?;
     Ok(RestoreEnd {
         height: vault.blocks - 1,
         block_hash: Some(block_hash.into()),
@@ -193,7 +193,7 @@ struct RestoringVault {
 
 struct SentBlocks {
     blocks: Vec<u8>,
-    answer: JoinHandle<Result<RestoreBlocksResponse, ClientError>>,
+    reply: JoinHandle<Result<RestoreBlocksResponse, ClientError>>,
 }
 
 impl RestoringVault {
@@ -204,18 +204,18 @@ impl RestoringVault {
         }
         let blocks = std::mem::take(&mut self.pending);
         let (client, vault, sent) = (self.client.clone(), self.vault, blocks.clone());
-        let answer = tokio::spawn(async move { client.restore_blocks(vault, sent, None).await });
-        self.in_flight.push_back(SentBlocks { blocks, answer });
+        let reply = tokio::spawn(async move { client.restore_blocks(vault, sent, None).await });
+        self.in_flight.push_back(SentBlocks { blocks, reply });
         Ok(())
     }
 
     /// Waits for the oldest request in flight, and retries it on error: it may have overtaken earlier requests, which
     /// have completed by now.
     async fn settle(&mut self) -> Result<(), Failure> {
-        let Some(SentBlocks { blocks, answer }) = self.in_flight.pop_front() else {
+        let Some(SentBlocks { blocks, reply }) = self.in_flight.pop_front() else {
             return Ok(());
         };
-        if answer.await.expect("sending does not panic").is_err() {
+        if reply.await.expect("sending does not panic").is_err() {
             self.client.restore_blocks(self.vault, blocks, None).await?;
         }
         Ok(())

@@ -52,7 +52,7 @@ fn commands() -> Vec<Vec<u8>> {
 fn run(entries: &[&[Vec<u8>]]) -> (MemoryRows, Vec<CommandResult>) {
     let mut rows = bootstrapped_rows();
     let mut applier = Applier::new(Default::default());
-    let mut answers = Vec::new();
+    let mut replies = Vec::new();
     for (index, commands) in (6u64..).zip(entries) {
         let entries = vec![entry(index, 1_700_000_000_000_000_000, commands)];
         let mut output = ApplyOutput::default();
@@ -60,9 +60,9 @@ fn run(entries: &[&[Vec<u8>]]) -> (MemoryRows, Vec<CommandResult>) {
         applier.apply(&committed, &rows, &mut output).unwrap();
         rows.write(output.rows);
         applier.written();
-        answers.extend(output.replies.into_iter().map(|reply| reply.result));
+        replies.extend(output.replies.into_iter().map(|reply| reply.result));
     }
-    (rows, answers)
+    (rows, replies)
 }
 
 /// `_system` after the same commands, once in a single block and once in one block per command.
@@ -75,13 +75,13 @@ pub(super) fn directories() -> [MemoryRows; 2] {
 #[test]
 fn system_commands_in_one_entry_see_earlier_ones() {
     let commands = commands();
-    let (together, answers) = run(&[&commands]);
+    let (together, replies) = run(&[&commands]);
     let one_by_one: Vec<&[Vec<u8>]> = commands.chunks(1).collect();
     let (separate, separate_responses) = run(&one_by_one);
-    assert_eq!(answers, separate_responses);
+    assert_eq!(replies, separate_responses);
     for place in [1, 5] {
-        let answer = &answers[place];
-        assert!(matches!(answer, CommandResult::System(SystemResult::Refused(_))), "{answer:?}");
+        let reply = &replies[place];
+        assert!(matches!(reply, CommandResult::System(SystemResult::Rejected(_))), "{reply:?}");
     }
     let query = EntityQuery {
         vault: VaultRef::SYSTEM,

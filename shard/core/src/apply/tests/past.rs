@@ -218,10 +218,10 @@ impl VaultHistory {
 
     fn check_below_floor(&self) {
         let (floor, tip) = (self.floor(), self.tip());
-        let refused = QueryError::HeightUnavailable { floor, tip };
+        let rejected = QueryError::HeightUnavailable { floor, tip };
         for height in [floor.checked_sub(1), Some(tip + 1)].into_iter().flatten() {
             let opened = PastTree::open(&self.machine.rows, vault(), height, PAST_KEYS_MAX);
-            assert_eq!(opened.err(), Some(refused.clone()));
+            assert_eq!(opened.err(), Some(rejected.clone()));
         }
     }
 
@@ -517,9 +517,9 @@ fn past_tree_serves_other_views_but_not_below_floor() {
     lived.check_height(7, &mut from_above);
     lived.blocks(4);
     assert_eq!(lived.floor(), 10);
-    let refused = QueryError::HeightUnavailable { floor: 10, tip: 12 };
+    let rejected = QueryError::HeightUnavailable { floor: 10, tip: 12 };
     let sizes = LogSizes::default();
-    assert_eq!(from_above.prove(&lived.machine.rows, &[], sizes), Err(refused));
+    assert_eq!(from_above.prove(&lived.machine.rows, &[], sizes), Err(rejected));
 }
 
 #[test]

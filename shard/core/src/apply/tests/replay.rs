@@ -168,8 +168,8 @@ fn replay_detects_forged_transactions() {
     assert_eq!(expiry, (6, Some(0), Some(0), "outcome"));
     let number = found(|chain| other(chain, (4, 0), |it| it.assigned_sequence += 1));
     assert_eq!(number, (4, Some(0), None, "sequence"));
-    let asked = found(|chain| other(chain, (1, 0), |it| it.dedup = Dedup::Sequence(9)));
-    assert_eq!(asked, (1, Some(0), None, "sequence_asked"));
+    let requested = found(|chain| other(chain, (1, 0), |it| it.dedup = Dedup::Sequence(9)));
+    assert_eq!(requested, (1, Some(0), None, "sequence_asked"));
     let mixed = found(|chain| other(chain, (4, 0), |it| it.dedup = Dedup::Sequence(3)));
     assert_eq!(mixed, (4, Some(0), None, "contract_mixed"));
     let time = found(|chain| other(chain, (1, 1), |it| it.timestamp_ns += 1));

@@ -176,8 +176,8 @@ fn restore_with_wrong_block_keeps_vault_unavailable() {
     };
     *value = b"forged".to_vec();
     forged.header.tx_root = tx_leaf(&transaction.encode());
-    let refused = Err(RestoreRejection::NotReproduced { height: 2 });
-    assert_eq!(restored(&mut machine, restore(&[forged.clone()])), refused);
+    let rejected = Err(RestoreRejection::NotReproduced { height: 2 });
+    assert_eq!(restored(&mut machine, restore(&[forged.clone()])), rejected);
     assert_eq!(restored(&mut machine, finish(&forged)), other(2));
     assert_eq!(restored(&mut machine, restore(&blocks)), other(2), "it stays closed");
     assert_eq!(machine.vault_row(vault()).status, VaultStatus::Restoring);
@@ -303,9 +303,9 @@ fn recovery_does_not_take_the_height_of_a_write_in_its_entry() {
     let in_epoch = |bytes: Vec<u8>| {
         Command { owner_epoch: epoch, ..Command::decode(&bytes).unwrap() }.encode()
     };
-    let refused = Err(RestoreRejection::OtherChain { height: 0 });
+    let rejected = Err(RestoreRejection::OtherChain { height: 0 });
     for (first, finished) in
-        [(set("a", "1"), refused), (set_if("a", "1", Condition::MustExist), reached(2, true))]
+        [(set("a", "1"), rejected), (set_if("a", "1", Condition::MustExist), reached(2, true))]
     {
         let mut machine = Machine::new();
         let results = machine.commands(&[

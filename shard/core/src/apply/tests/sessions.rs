@@ -12,14 +12,14 @@ use crate::view::Family;
 fn retry_returns_original_result_and_changed_payload_conflicts() {
     let mut machine = Machine::new();
     let first = keyed(1, &[set("a", "1"), delete("missing")]);
-    let answer = committed(machine.write(&first));
-    assert_eq!((answer.sequence, answer.repeated), (1, false));
+    let reply = committed(machine.write(&first));
+    assert_eq!((reply.sequence, reply.repeated), (1, false));
     machine.commit(&[set("a", "9")]);
     for _ in 0..2 {
         // The retry has its own transaction ID; the result carries the original one.
         let retry = WriteCommand { tx_id: TxId([99; 16]), ..first.clone() };
         let again = committed(machine.write(&retry));
-        assert_eq!(again, CommittedWrite { repeated: true, ..answer.clone() });
+        assert_eq!(again, CommittedWrite { repeated: true, ..reply.clone() });
         machine.restart();
     }
     let other = WriteCommand { tx_id: TxId([98; 16]), ..keyed(1, &[set("a", "2")]) };
@@ -61,9 +61,9 @@ fn failed_condition_does_not_record_idempotency_key() {
     assert!(matches!(machine.write(&conditional), WriteResult::ConditionFailed(_)));
     assert_eq!(machine.rows.family(Family::Sessions).count(), 0);
     machine.commit(&[set("a", "1")]);
-    let answer = committed(machine.write(&conditional));
-    assert_eq!((answer.height, answer.sequence), (2, 1), "it used no sequence");
-    assert_eq!(answer.outcomes, [Outcome::Updated]);
+    let reply = committed(machine.write(&conditional));
+    assert_eq!((reply.height, reply.sequence), (2, 1), "it used no sequence");
+    assert_eq!(reply.outcomes, [Outcome::Updated]);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use ledger_proof::system_entity::{
 use ledger_types::access::{AccessScope, IDENTITY_BYTES_MAX, Permission, is_identity};
 
 use super::draft::Draft;
-use super::metadata_command::{Answer, InvalidCommand, MetadataCommand};
+use super::metadata_command::{Reply, InvalidCommand, MetadataCommand};
 use super::result::{SystemFault, SystemRejection, SystemResult, reject_if};
 use crate::entry::ELASTIC_LEVEL;
 
@@ -44,7 +44,7 @@ impl MetadataCommand for SetGrant {
         Ok(SetGrant { grant: GrantEntity::read(reader)? })
     }
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let key = grant_key(&self.grant.identity, self.grant.scope);
         let is_new = draft.get_bytes(&key)?.is_none();
         if is_new && draft.list::<GrantEntity>(GRANT_PREFIX)?.len() as u64 >= GRANTS_MAX {
@@ -56,7 +56,7 @@ impl MetadataCommand for SetGrant {
 }
 
 /// Returns the result of a grant change, or rejects it if no administrator would remain.
-fn unless_locked_out(draft: &Draft<'_>) -> Answer {
+fn unless_locked_out(draft: &Draft<'_>) -> Reply {
     let is_closed = draft.get::<AuthEnabledEntity>(AUTH_ENABLED_KEY)?.is_some();
     reject_if(is_closed && !has_admin(draft)?, SystemRejection::NoAdmin)?;
     Ok(SystemResult::GrantsChanged)
@@ -100,7 +100,7 @@ impl MetadataCommand for RemoveGrant {
         Ok(RemoveGrant { identity, scope: AccessScope::read_field(reader, "scope")? })
     }
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let key = grant_key(&self.identity, self.scope);
         reject_if(draft.get_bytes(&key)?.is_none(), SystemRejection::NoGrant)?;
         draft.delete(key);
@@ -128,7 +128,7 @@ impl MetadataCommand for SetAccessMode {
         Ok(SetAccessMode { is_closed: reader.flag("is_closed")? })
     }
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let was_closed = draft.get::<AuthEnabledEntity>(AUTH_ENABLED_KEY)?.is_some();
         match self.is_closed {
             true if !has_admin(draft)? => return Err(SystemRejection::NoAdmin.into()),

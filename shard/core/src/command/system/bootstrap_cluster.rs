@@ -23,14 +23,14 @@ use super::entity::{
     DATA_SHARDS_KEY, FIRST_BUNDLE, FIRST_REPLICA_ID, NAMESPACE_SEQUENCE, NODE_SEQUENCE,
     REPLICA_ID_SEQUENCE, REPLICATION_FACTOR_KEY, SHARD_SEQUENCE, SettingEntity,
 };
-use super::metadata_command::{Answer, InvalidCommand, MetadataCommand, check_range};
+use super::metadata_command::{Reply, InvalidCommand, MetadataCommand, check_range};
 use super::nodes::RegisterNode;
 use super::result::{SystemRejection, SystemResult};
 use super::shards::check_replication_factor;
 use super::trust_bundles::{BUNDLE_LIFE_SECONDS, NS_PER_SECOND};
 
 /// Maximum number of initial members, which are the first voters of `_system`.
-pub const FOUNDERS_MAX: usize = 7;
+pub const INITIAL_MEMBERS_MAX: usize = 7;
 /// Maximum age of a cosignature under the first trust bundle, in seconds.
 const BUNDLE_MAX_AGE_SECONDS: u64 = 60;
 /// How far a cosignature may be ahead of a client's clock under the first trust bundle, in seconds.
@@ -41,7 +41,7 @@ const THRESHOLD_FIXED: u8 = 2;
 const INITIAL_MEMBER_LEN_MIN: usize = 2 + 16 + 32 + 2 + 2;
 
 /// An initial member of the cluster.
-pub type Founder = RegisterNode;
+pub type InitialMember = RegisterNode;
 
 /// Creates a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -49,7 +49,7 @@ pub struct BootstrapCluster {
     /// The cluster's id.
     pub cluster: ClusterId,
     /// The creation time, Unix nanoseconds.
-    pub founded_at_ns: u64,
+    pub bootstrapped_at_ns: u64,
     /// The feature level that all initial members support.
     pub feature_level: u32,
     /// Replicas per shard, provided that there are enough nodes.
@@ -62,7 +62,7 @@ pub struct BootstrapCluster {
     /// The domain that log origins and signer names begin with.
     pub domain: String,
     /// The initial members, strictly ascending by name. The n-th becomes node n and replica ID n of `_system`.
-    pub founders: Vec<Founder>,
+    pub initial_members: Vec<InitialMember>,
 }
 
 impl MetadataCommand for BootstrapCluster {
@@ -71,33 +71,33 @@ impl MetadataCommand for BootstrapCluster {
     fn check(&self) -> Result<(), InvalidCommand> {
         check_replication_factor(self.replication_factor)?;
         check_name("domain", &self.domain)?;
-        let count = self.founders.len();
-        check_range("initial members", count as u64, 1..=FOUNDERS_MAX as u64)?;
+        let count = self.initial_members.len();
+        check_range("initial members", count as u64, 1..=INITIAL_MEMBERS_MAX as u64)?;
         if let Threshold::Fixed(voters) = self.threshold {
             let max = (count as u64).min(u64::from(self.replication_factor));
             check_range("note threshold", voters.into(), 1..=max)?;
         }
-        for founder in &self.founders {
-            founder.check()?;
+        for initial_member in &self.initial_members {
+            initial_member.check()?;
         }
-        let stores: BTreeSet<_> = self.founders.iter().map(|founder| founder.store_id).collect();
-        let keys: BTreeSet<_> = self.founders.iter().map(|founder| founder.public_key).collect();
-        let ascending = self.founders.is_sorted_by(|a, b| a.name < b.name);
+        let stores: BTreeSet<_> = self.initial_members.iter().map(|initial_member| initial_member.store_id).collect();
+        let keys: BTreeSet<_> = self.initial_members.iter().map(|initial_member| initial_member.public_key).collect();
+        let ascending = self.initial_members.is_sorted_by(|a, b| a.name < b.name);
         let legal = ascending && stores.len() == count && keys.len() == count;
-        if legal { Ok(()) } else { Err(InvalidCommand::Founders) }
+        if legal { Ok(()) } else { Err(InvalidCommand::InitialMembers) }
     }
 
     #[expect(clippy::expect_used, reason = "`check` runs first")]
     fn write(&self, out: &mut Writer<'_>) {
         out.raw(&self.cluster.0);
-        out.u64(self.founded_at_ns);
+        out.u64(self.bootstrapped_at_ns);
         out.u32(self.feature_level);
         out.u8(self.replication_factor);
         out.u32(self.data_shards);
         out.bytes_u16(self.domain.as_bytes());
-        out.u8(u8::try_from(self.founders.len()).expect("checked against FOUNDERS_MAX"));
-        for founder in &self.founders {
-            founder.write(out);
+        out.u8(u8::try_from(self.initial_members.len()).expect("checked against FOUNDERS_MAX"));
+        for initial_member in &self.initial_members {
+            initial_member.write(out);
         }
         if let Threshold::Fixed(voters) = self.threshold {
             out.u8(THRESHOLD_FIXED);
@@ -107,28 +107,28 @@ impl MetadataCommand for BootstrapCluster {
 
     fn read(reader: &mut Reader<'_>) -> Result<BootstrapCluster, DecodeError> {
         let cluster = ClusterId(reader.array("cluster id")?);
-        let founded_at_ns = reader.u64("founded_at_ns")?;
+        let bootstrapped_at_ns = reader.u64("founded_at_ns")?;
         let feature_level = reader.u32("feature level")?;
         let replication_factor = reader.u8("replication factor")?;
         let data_shards = reader.u32("data shards")?;
         let domain = reader.text_u16("domain", NAME_BYTES_MAX)?.to_owned();
         let count = usize::from(reader.u8("member count")?);
-        let limits = (FOUNDERS_MAX, INITIAL_MEMBER_LEN_MIN);
-        let founders = reader.list("member count", count, limits, Founder::read)?;
+        let limits = (INITIAL_MEMBERS_MAX, INITIAL_MEMBER_LEN_MIN);
+        let initial_members = reader.list("member count", count, limits, InitialMember::read)?;
         let threshold = read_threshold(reader)?;
         Ok(BootstrapCluster {
             cluster,
-            founded_at_ns,
+            bootstrapped_at_ns,
             feature_level,
             replication_factor,
             data_shards,
             threshold,
             domain,
-            founders,
+            initial_members,
         })
     }
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         if let Some(ClusterEntity { id, .. }) = draft.get(CLUSTER_KEY)? {
             return Err(SystemRejection::AlreadyBootstrapped { cluster: id }.into());
         }
@@ -138,15 +138,15 @@ impl MetadataCommand for BootstrapCluster {
             feature_level: self.feature_level,
         };
         draft.put(CLUSTER_KEY.to_owned(), &cluster);
-        let mut replicas = Vec::with_capacity(self.founders.len());
-        for (number, founder) in (1u64..).zip(&self.founders) {
-            draft.put(node_key(NodeId(number)), &founder.entity(NodeId(number)));
-            replicas.push(ShardReplica::founding(NodeId(number), ReplicaId(number)));
+        let mut replicas = Vec::with_capacity(self.initial_members.len());
+        for (number, initial_member) in (1u64..).zip(&self.initial_members) {
+            draft.put(node_key(NodeId(number)), &initial_member.entity(NodeId(number)));
+            replicas.push(ShardReplica::bootstrapping(NodeId(number), ReplicaId(number)));
         }
         let system = ShardEntity { id: ShardId::SYSTEM, epoch: 1, replicas };
         draft.put(shard_key(ShardId::SYSTEM), &system);
         let counters = [
-            (NODE_SEQUENCE, (self.founders.len() as u64).saturating_add(1)),
+            (NODE_SEQUENCE, (self.initial_members.len() as u64).saturating_add(1)),
             (REPLICA_ID_SEQUENCE, FIRST_REPLICA_ID),
             (NAMESPACE_SEQUENCE, 1),
             (SHARD_SEQUENCE, 1),
@@ -169,11 +169,11 @@ impl MetadataCommand for BootstrapCluster {
 impl BootstrapCluster {
     /// The first trust bundle, with the initial members' keys and the configured threshold.
     fn first_bundle(&self) -> TrustBundle {
-        let issued_at = self.founded_at_ns / NS_PER_SECOND;
-        let voters = (1u64..).zip(&self.founders).map(|(number, founder)| BundleVoter {
+        let issued_at = self.bootstrapped_at_ns / NS_PER_SECOND;
+        let voters = (1u64..).zip(&self.initial_members).map(|(number, initial_member)| BundleVoter {
             node: NodeId(number),
-            name: founder.name.clone(),
-            public_key: founder.public_key,
+            name: initial_member.name.clone(),
+            public_key: initial_member.public_key,
         });
         TrustBundle {
             domain: self.domain.clone(),
@@ -241,7 +241,7 @@ mod tests {
         assert_eq!(voters.collect::<Vec<_>>(), [(1, "a"), (2, "b"), (3, "c")]);
         assert_eq!(
             bundle.voters[1].public_key,
-            bootstrapped_by(&["a", "b"]).founders[1].public_key
+            bootstrapped_by(&["a", "b"]).initial_members[1].public_key
         );
     }
 
@@ -265,35 +265,35 @@ mod tests {
             assert!(SystemCommand::decode(&bytes).is_err(), "{end:?}");
         }
         let field = "note threshold";
-        let refused = |found: BootstrapCluster| SystemCommand::BootstrapCluster(found).encode();
+        let rejected = |found: BootstrapCluster| SystemCommand::BootstrapCluster(found).encode();
         let out = |max| Err(InvalidCommand::OutOfRange { field, min: 1, max });
-        assert_eq!(refused(with(Threshold::Fixed(0))), out(3));
-        assert_eq!(refused(with(Threshold::Fixed(4))), out(3));
+        assert_eq!(rejected(with(Threshold::Fixed(0))), out(3));
+        assert_eq!(rejected(with(Threshold::Fixed(4))), out(3));
         let few = BootstrapCluster { replication_factor: 2, ..with(Threshold::Fixed(3)) };
-        assert_eq!(refused(few), out(2), "a shard has two voters");
+        assert_eq!(rejected(few), out(2), "a shard has two voters");
     }
 
     #[test]
     fn initial_members_must_be_sorted_and_distinct() {
-        let refused = |found: &BootstrapCluster| {
+        let rejected = |found: &BootstrapCluster| {
             SystemCommand::BootstrapCluster(found.clone()).encode().is_err()
         };
-        assert!(!refused(&bootstrapped_by(&["a", "b"])));
+        assert!(!rejected(&bootstrapped_by(&["a", "b"])));
         for names in [&["b", "a"][..], &["a", "a"], &[], &["a", "b", "c", "d", "e", "f", "g", "h"]]
         {
-            assert!(refused(&bootstrapped_by(names)), "{names:?}");
+            assert!(rejected(&bootstrapped_by(names)), "{names:?}");
         }
         let mut same_store = bootstrapped_by(&["a", "b"]);
-        same_store.founders[1].store_id = same_store.founders[0].store_id;
-        assert!(refused(&same_store));
+        same_store.initial_members[1].store_id = same_store.initial_members[0].store_id;
+        assert!(rejected(&same_store));
         let mut same_key = bootstrapped_by(&["a", "b"]);
-        same_key.founders[1].public_key = same_key.founders[0].public_key;
-        assert!(refused(&same_key));
+        same_key.initial_members[1].public_key = same_key.initial_members[0].public_key;
+        assert!(rejected(&same_key));
         let mut bad_domain = bootstrapped_by(&["a"]);
         bad_domain.domain = "Test/ledger".to_owned();
-        assert!(refused(&bad_domain));
+        assert!(rejected(&bad_domain));
         let mut no_replicas = bootstrapped_by(&["a"]);
         no_replicas.replication_factor = 0;
-        assert!(refused(&no_replicas));
+        assert!(rejected(&no_replicas));
     }
 }

@@ -13,7 +13,7 @@ use super::draft::Draft;
 use super::result::{PlanError, SystemResult};
 
 /// The result of planning a command. A rejection discards the command's operations.
-pub(super) type Answer = Result<SystemResult, PlanError>;
+pub(super) type Reply = Result<SystemResult, PlanError>;
 
 /// A kind of metadata command.
 pub(super) trait MetadataCommand: Sized {
@@ -36,7 +36,7 @@ pub(super) trait MetadataCommand: Sized {
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError>;
 
     /// Records the command's changes in the draft.
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer;
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply;
 }
 
 /// Why a command is rejected before it is encoded.
@@ -49,7 +49,7 @@ pub enum InvalidCommand {
     #[error("{field} must be from {min} to {max}")]
     OutOfRange { field: &'static str, min: u64, max: u64 },
     #[error("initial members must have distinct stores and keys, and be sorted by name")]
-    Founders,
+    InitialMembers,
     #[error("vaults must be in strictly ascending order")]
     VaultOrder,
     #[error(
@@ -93,7 +93,7 @@ impl From<InvalidCommand> for DecodeError {
                 | InvalidInput::BadName { field },
             )
             | InvalidCommand::OutOfRange { field, .. } => field,
-            InvalidCommand::Founders => "initial members",
+            InvalidCommand::InitialMembers => "initial members",
             InvalidCommand::VaultOrder => "vaults",
             InvalidCommand::Identity => "identity",
         };

@@ -13,7 +13,7 @@ use super::draft::Draft;
 use super::entity::{
     DeletionEntity, FIRST_OWNER_EPOCH, NAMESPACE_SEQUENCE, PUBLIC_ID_MAX, namespace_deletion_key,
 };
-use super::metadata_command::{Answer, InvalidCommand, MetadataCommand, check_range};
+use super::metadata_command::{Reply, InvalidCommand, MetadataCommand, check_range};
 use super::result::{PlanError, SystemRejection, SystemResult, increment, reject_if};
 use super::vaults::{Retention, begin_deletion, place};
 use crate::entry::ELASTIC_LEVEL;
@@ -48,7 +48,7 @@ impl MetadataCommand for CreateNamespace {
 
     ledger_proof::fields!(name, shard);
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         // Check the name first: allocation skips caller-chosen IDs, and a rejected command would repeat that work.
         check_free(&self.name, draft)?;
         let id = loop {
@@ -71,7 +71,7 @@ fn check_free(name: &str, draft: &Draft<'_>) -> Result<(), PlanError> {
 }
 
 /// Creates a namespace and its vault 0. The ID and the name must be unused.
-fn create(id: NamespaceId, name: &str, shard: Option<ShardId>, draft: &mut Draft<'_>) -> Answer {
+fn create(id: NamespaceId, name: &str, shard: Option<ShardId>, draft: &mut Draft<'_>) -> Reply {
     let own_vault = VaultRef { namespace: id, vault: VaultId(0) };
     let shard = place(own_vault, shard, Retention::KEEP_ALL, draft)?;
     draft.add_namespace(id, name);
@@ -101,7 +101,7 @@ impl MetadataCommand for CreateNamespaceAs {
 
     ledger_proof::fields!(id, name);
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let namespace = self.id;
         let Some(entity) = draft.get::<NamespaceEntity>(&namespace_key(namespace))? else {
             check_free(&self.name, draft)?;
@@ -137,7 +137,7 @@ impl MetadataCommand for RenameNamespace {
 
     ledger_proof::fields!(namespace, name);
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let RenameNamespace { namespace, name } = self;
         let (namespace, key) = (*namespace, namespace_key(*namespace));
         let entity = draft.active_namespace(namespace)?;
@@ -170,7 +170,7 @@ pub struct DeleteNamespace {
 impl MetadataCommand for DeleteNamespace {
     ledger_proof::fields!(namespace);
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let time_ns = draft.time_ns;
         let namespace = self.namespace;
         let key = namespace_key(namespace);

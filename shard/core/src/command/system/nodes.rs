@@ -15,7 +15,7 @@ use ledger_types::{InvalidInput, NodeId, StoreId, check_name};
 
 use super::draft::Draft;
 use super::entity::{DecommissionEntity, NODE_SEQUENCE, decommission_key};
-use super::metadata_command::{Answer, InvalidCommand, MetadataCommand, check_range, read_list};
+use super::metadata_command::{Reply, InvalidCommand, MetadataCommand, check_range, read_list};
 use super::result::{PlanError, SystemRejection, SystemResult, reject_if};
 use crate::entry::ELASTIC_LEVEL;
 
@@ -69,7 +69,7 @@ impl MetadataCommand for RegisterNode {
         })
     }
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let nodes = draft.nodes()?;
         if let Some(known) = nodes.iter().find(|node| node.store_id == self.store_id) {
             return self.update(known, draft);
@@ -125,7 +125,7 @@ impl RegisterNode {
         Ok(())
     }
 
-    fn update(&self, known: &NodeEntity, draft: &mut Draft<'_>) -> Answer {
+    fn update(&self, known: &NodeEntity, draft: &mut Draft<'_>) -> Reply {
         let node = known.id;
         reject_if(known.state == NodeState::Removed, SystemRejection::NodeRemoved { node })?;
         reject_if(known.name != self.name, SystemRejection::StoreTaken { node })?;
@@ -196,7 +196,7 @@ impl MetadataCommand for SetNodeState {
         Ok(SetNodeState { intent, nodes: read_nodes(reader)? })
     }
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let state = match self.intent {
             NodeIntent::Stay => NodeState::Active,
             NodeIntent::Drain | NodeIntent::Decommission => NodeState::Draining,
@@ -237,7 +237,7 @@ impl MetadataCommand for RetireNode {
 
     ledger_proof::fields!(node);
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let node = self.node;
         let entity = draft.node(node)?;
         if entity.state == NodeState::Removed {
@@ -286,7 +286,7 @@ impl MetadataCommand for RaiseFeatureLevel {
         Ok(RaiseFeatureLevel { level, known_by: read_nodes(reader)? })
     }
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let cluster: ClusterEntity = draft.expect(CLUSTER_KEY)?;
         let level = u32::from(self.level);
         if level <= cluster.feature_level {

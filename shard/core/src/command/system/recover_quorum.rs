@@ -15,8 +15,8 @@ use ledger_types::{NodeId, ReplicaId, ShardId, VaultRef};
 
 use super::draft::Draft;
 use super::entity::{DecommissionEntity, PendingEntity, decommission_key, pending_key};
-use super::hand_over::{abort_undecided_transfers, read_vaults, write_vaults};
-use super::metadata_command::{Answer, InvalidCommand, MetadataCommand, check_range, read_list};
+use super::vault_move::{abort_undecided_transfers, read_vaults, write_vaults};
+use super::metadata_command::{Reply, InvalidCommand, MetadataCommand, check_range, read_list};
 use super::nodes::{check_nodes, read_nodes, write_nodes};
 use super::replicas::{bury, check_epoch};
 use super::result::{PlanError, SystemFault, SystemRejection, SystemResult, increment, reject_if};
@@ -88,7 +88,7 @@ impl MetadataCommand for RecoverQuorum {
         Ok(RecoverQuorum { nodes, keepers, system_log_epoch: reader.u64("log epoch")? })
     }
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         for &node in &self.nodes {
             let entity = draft.node(node)?;
             draft.put(node_key(node), &NodeEntity { state: NodeState::Removed, ..entity });
@@ -239,7 +239,7 @@ impl MetadataCommand for ReopenVaults {
         Ok(ReopenVaults { shard, vaults, is_last })
     }
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let shard = self.shard;
         let done = Ok(SystemResult::VaultsReopened { shard });
         let Some(recovery) = draft.get::<RecoveryEntity>(&recovery_key(shard))? else {
@@ -353,20 +353,20 @@ mod tests {
              namespace acme                   => namespace 1 on shard 1
              active 1/0 epoch=1               => active 1/0 epoch 1
              sibling 1                        => shard 2 created
-             begin 1 2 1/0                    => hand-over 1
+             begin 1 2 1/0                    => move 1
              recover 2,3 1/1000@1 2/1003@1    => set
              get handover/1                   => 1: 1 to 2: 1/0@1 Source
              get vault/1/0                    => vault 1/0 on 1 epoch 3 Active
              decide 1 id=1 heights=4          => stays on 1, nothing changed
              reopen 1 last                    => refused: shard 1 has an ownership transfer in progress
-             end 1 id=1                       => hand-over 1 ended
+             end 1 id=1                       => move 1 ended
              reopen 1 1/0                     => reopened 1
              begin 1 2 1/0                    => refused: shard 1 is still recovering from quorum loss
              reopen 1 last                    => reopened 1
              get vault/1/0                    => vault 1/0 on 1 epoch 3 Active log epoch 1700000000
              begin 1 2 1/0                    => refused: shard 2 is still recovering from quorum loss
              reopen 2 last                    => reopened 2
-             begin 1 2 1/0                    => hand-over 2");
+             begin 1 2 1/0                    => move 2");
     }
 
     #[test]
@@ -423,7 +423,7 @@ mod tests {
     fn recovery_that_exceeds_a_transaction_is_rejected() {
         let mut script = Script::new("found a b c => founded");
         let replicas =
-            |first| (1..=3).map(move |n| ShardReplica::founding(NodeId(n), ReplicaId(first + n)));
+            |first| (1..=3).map(move |n| ShardReplica::bootstrapping(NodeId(n), ReplicaId(first + n)));
         let mut keepers = "0/1@1".to_owned();
         for id in 1..=OPERATIONS_MAX as u64 / 4 {
             let shard =

@@ -13,10 +13,10 @@ use ledger_types::{ShardId, VaultRef};
 
 use super::draft::{Draft, EntityView};
 use super::entity::{ShardVaultsEntity, shard_vaults_key};
-use super::hand_over::{
-    BeginVaultMove, HAND_OVER_VAULTS_MAX, check_vaults, movable, read_vaults, write_vaults,
+use super::vault_move::{
+    BeginVaultMove, VAULTS_PER_MOVE_MAX, check_vaults, movable, read_vaults, write_vaults,
 };
-use super::metadata_command::{Answer, InvalidCommand, MetadataCommand};
+use super::metadata_command::{Reply, InvalidCommand, MetadataCommand};
 use super::result::{PlanError, SystemFault, SystemRejection, SystemResult, reject_if};
 use super::shards::{CloseShard, create_beside, nodes_of, settled_shard};
 use crate::entry::ELASTIC_LEVEL;
@@ -50,7 +50,7 @@ pub struct RelocationEntity {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RelocationStep {
     /// Begin this ownership transfer. It is rejected while either shard takes part in another.
-    HandOver(BeginVaultMove),
+    VaultMove(BeginVaultMove),
     /// Wait for the planner: the transit shard's replicas are not in place yet, or a membership change is in progress.
     Placement,
     /// End the relocation.
@@ -81,7 +81,7 @@ impl RelocationEntity {
         let is_placed =
             !from.is_changing() && !to.is_changing() && nodes_of(&from) == nodes_of(&to);
         Ok(match is_placed {
-            true => RelocationStep::HandOver(BeginVaultMove { source, target, vaults }),
+            true => RelocationStep::VaultMove(BeginVaultMove { source, target, vaults }),
             false => RelocationStep::Placement,
         })
     }
@@ -124,7 +124,7 @@ impl SystemEntity for RelocationEntity {
             source: ShardId(reader.u64("source")?),
             target: ShardId(reader.u64("target")?),
             pause_max_ms: reader.u32("longest pause")?,
-            vaults: read_vaults(reader, HAND_OVER_VAULTS_MAX)?,
+            vaults: read_vaults(reader, VAULTS_PER_MOVE_MAX)?,
         })
     }
 }
@@ -140,12 +140,12 @@ impl Draft<'_> {
     }
 
     /// Rejects an ownership transfer that involves a relocation's vaults or transit shard but is not one of its steps.
-    pub(super) fn check_relocations(&self, hand_over: &BeginVaultMove) -> Result<(), PlanError> {
-        let BeginVaultMove { source, target, ref vaults } = *hand_over;
+    pub(super) fn check_relocations(&self, vault_move: &BeginVaultMove) -> Result<(), PlanError> {
+        let BeginVaultMove { source, target, ref vaults } = *vault_move;
         for relocation in self.relocations()? {
             let is_own = relocation.has_vault_move(source, target);
             let other = vaults.iter().find(|vault| relocation.vaults.contains(vault) != is_own);
-            let refusal = match other {
+            let rejection = match other {
                 Some(_) if is_own => SystemRejection::ShardRelocates { shard: relocation.transit },
                 Some(&vault) => SystemRejection::VaultMoving { vault },
                 None if !is_own && target == relocation.transit => {
@@ -153,7 +153,7 @@ impl Draft<'_> {
                 }
                 None => continue,
             };
-            return Err(refusal.into());
+            return Err(rejection.into());
         }
         Ok(())
     }
@@ -194,11 +194,11 @@ impl MetadataCommand for BeginRelocation {
             source: ShardId(reader.u64("source")?),
             target: ShardId(reader.u64("target")?),
             pause_max_ms: reader.u32("longest pause")?,
-            vaults: read_vaults(reader, HAND_OVER_VAULTS_MAX)?,
+            vaults: read_vaults(reader, VAULTS_PER_MOVE_MAX)?,
         })
     }
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let relocations = draft.relocations()?;
         for known in &relocations {
             if known.target == self.target && known.vaults == self.vaults {
@@ -254,7 +254,7 @@ impl MetadataCommand for EndRelocation {
 
     ledger_proof::fields!(transit);
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let (transit, key) = (self.transit, relocation_key(self.transit));
         let ended = SystemResult::RelocationEnded { transit };
         let Some(record) = draft.get::<RelocationEntity>(&key)? else { return Ok(ended) };

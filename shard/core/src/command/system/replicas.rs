@@ -11,7 +11,7 @@ use ledger_types::{NodeId, ReplicaId, ShardId};
 
 use super::draft::Draft;
 use super::entity::REPLICA_ID_SEQUENCE;
-use super::metadata_command::{Answer, InvalidCommand, MetadataCommand, check_range, read_list};
+use super::metadata_command::{Reply, InvalidCommand, MetadataCommand, check_range, read_list};
 use super::result::{PlanError, SystemFault, SystemRejection, SystemResult, increment, reject_if};
 use super::trust_bundles::put_next_bundle;
 use crate::entry::ELASTIC_LEVEL;
@@ -66,7 +66,7 @@ impl MetadataCommand for ChangeReplicas {
         Ok(ChangeReplicas { shard, epoch, add, remove })
     }
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let shard = self.shard;
         let mut entity = draft.shard(shard)?;
         check_epoch(&entity, self.epoch)?;
@@ -198,7 +198,7 @@ impl MetadataCommand for FinishChange {
 
     ledger_proof::fields!(shard, epoch);
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let shard = self.shard;
         let mut entity = draft.shard(shard)?;
         let is_changing = entity.is_changing();
@@ -266,7 +266,7 @@ impl MetadataCommand for RemoveTombstones {
         Ok(RemoveTombstones { node, replicas })
     }
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         for (shard, replica_id) in &self.replicas {
             let key = tombstone_key(*shard, *replica_id);
             let found = draft.get::<TombstoneEntity>(&key)?;
@@ -310,7 +310,7 @@ pub struct ReplaceReplica {
 impl MetadataCommand for ReplaceReplica {
     ledger_proof::fields!(shard, old, node);
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let ReplaceReplica { shard, old, node } = *self;
         let mut entity = draft.shard(shard)?;
         let leaving = entity.replicas.iter().find(|one| one.replica_id == old).copied();
@@ -355,7 +355,7 @@ pub struct FinishReplacement {
 impl MetadataCommand for FinishReplacement {
     ledger_proof::fields!(shard, old, epoch);
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let FinishReplacement { shard, old, epoch } = *self;
         let mut entity = draft.shard(shard)?;
         let Some(leaving) = entity.replicas.iter().find(|one| one.replica_id == old).copied()

@@ -12,7 +12,7 @@ use ledger_types::{VaultId, VaultRef};
 
 use super::draft::Draft;
 use super::entity::{NAMESPACE_SEQUENCE, PUBLIC_ID_MAX, pending_key, vault_sequence};
-use super::metadata_command::{Answer, InvalidCommand, MetadataCommand, check_range};
+use super::metadata_command::{Reply, InvalidCommand, MetadataCommand, check_range};
 use super::namespaces::check_namespace_name;
 use super::result::{PlanError, SystemFault, SystemRejection, SystemResult, increment, reject_if};
 use super::trust_bundles::NS_PER_SECOND;
@@ -59,11 +59,11 @@ impl MetadataCommand for RestoreVault {
 
     ledger_proof::fields!(vault, name, retention, log_epoch, next_namespace, next_vault);
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let vault = self.vault;
         if let Some(entity) = draft.get::<VaultEntity>(&vault_key(vault))? {
             let log_epoch = entity.log_epoch;
-            let refusal = match entity.state {
+            let rejection = match entity.state {
                 VaultState::Deleting | VaultState::Deleted => {
                     SystemRejection::VaultDeleted { vault }
                 }
@@ -72,7 +72,7 @@ impl MetadataCommand for RestoreVault {
                 }
                 VaultState::Active | VaultState::Creating => SystemRejection::VaultExists { vault },
             };
-            return Err(refusal.into());
+            return Err(rejection.into());
         }
         // A quorum recovery gives all vaults of a shard an epoch above the cluster's highest one. With a fixed limit, one
         // restore at that limit would make their backups unrestorable. Epochs count seconds, so this limit is never near.

@@ -131,7 +131,7 @@ pub enum SystemResult {
     /// The vaults have their next log epoch, by this command or an earlier one.
     VaultsReopened { shard: ShardId },
     /// The command was rejected and changed nothing.
-    Refused(SystemRejection),
+    Rejected(SystemRejection),
 }
 
 /// Why a `_system` command is rejected. Contains only codes and data, so that it is the same on every replica.
@@ -310,13 +310,13 @@ pub(super) fn increment(value: u64, counter: &'static str) -> Result<u64, System
 pub(super) enum PlanError {
     /// The command is rejected.
     #[error(transparent)]
-    Refused(#[from] SystemRejection),
+    Rejected(#[from] SystemRejection),
     /// The replica must stop.
     #[error(transparent)]
     Fault(#[from] SystemFault),
 }
 
 /// Rejects the command if the condition holds.
-pub(super) fn reject_if(is_so: bool, refusal: SystemRejection) -> Result<(), PlanError> {
-    if is_so { Err(refusal.into()) } else { Ok(()) }
+pub(super) fn reject_if(is_so: bool, rejection: SystemRejection) -> Result<(), PlanError> {
+    if is_so { Err(rejection.into()) } else { Ok(()) }
 }

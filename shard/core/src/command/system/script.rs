@@ -21,7 +21,7 @@ use ledger_types::{
 use super::entity::{
     DecommissionEntity, DeletionEntity, PendingEntity, SettingEntity, ShardVaultsEntity,
 };
-use super::hand_over::{VaultMoveDecision, VaultMoveEntity};
+use super::vault_move::{VaultMoveDecision, VaultMoveEntity};
 use super::relocation::RelocationEntity;
 use super::*;
 use crate::command::adopt_vault::ReleasedTip;
@@ -112,7 +112,7 @@ impl Script {
             assert!(last < key, "operations are in key order, one per key");
             last = key;
         }
-        answer(&planned.result, unchanged)
+        reply(&planned.result, unchanged)
     }
 
     fn apply(&mut self, operation: Operation) -> String {
@@ -368,7 +368,7 @@ fn parse_vault_move(step: &Step<'_>) -> SystemCommand {
         }
         ["decide", source] => SystemCommand::DecideVaultMove(DecideVaultMove {
             source: ShardId(parse(source)),
-            id: number("id").expect("a hand-over"),
+            id: number("id").expect("a vault move"),
             released: option("heights").map(|heights| {
                 let tip = |height| ReleasedTip { height: parse(height), block_hash: Digest::ZERO };
                 heights.split(',').map(tip).collect()
@@ -376,7 +376,7 @@ fn parse_vault_move(step: &Step<'_>) -> SystemCommand {
         }),
         ["end", source] => SystemCommand::EndVaultMove(EndVaultMove {
             source: ShardId(parse(source)),
-            id: number("id").expect("a hand-over"),
+            id: number("id").expect("a vault move"),
         }),
         ["relocate", source, target, ref vaults @ ..] => {
             SystemCommand::BeginRelocation(BeginRelocation {
@@ -491,17 +491,17 @@ fn node(name: &str, store: &str, key: &str) -> RegisterNode {
 pub(super) fn bootstrapped_by(names: &[&str]) -> BootstrapCluster {
     BootstrapCluster {
         cluster: ClusterId([0xc1; 16]),
-        founded_at_ns: TIME_NS,
+        bootstrapped_at_ns: TIME_NS,
         feature_level: 1,
         replication_factor: 3,
         data_shards: 8,
         threshold: Threshold::Majority,
         domain: "test.ledger".to_owned(),
-        founders: names.iter().map(|name| node(name, name, name)).collect(),
+        initial_members: names.iter().map(|name| node(name, name, name)).collect(),
     }
 }
 
-fn answer(result: &SystemResult, unchanged: bool) -> String {
+fn reply(result: &SystemResult, unchanged: bool) -> String {
     let suffix = if unchanged { ", nothing changed" } else { "" };
     match result {
         SystemResult::ClusterBootstrapped { .. } => "founded".to_owned(),
@@ -546,9 +546,9 @@ fn answer(result: &SystemResult, unchanged: bool) -> String {
         SystemResult::GrantsChanged => format!("granted{suffix}"),
         SystemResult::AccessModeSet { is_closed: true } => format!("closed{suffix}"),
         SystemResult::AccessModeSet { .. } => format!("open{suffix}"),
-        SystemResult::Refused(refusal) => {
+        SystemResult::Rejected(rejection) => {
             assert!(unchanged, "a rejected command must not change anything");
-            format!("refused: {refusal}")
+            format!("refused: {rejection}")
         }
         _ => member_response(result, suffix),
     }
@@ -577,12 +577,12 @@ fn member_response(result: &SystemResult, suffix: &str) -> String {
         SystemResult::FeatureLevelRaised { level } => format!("level {level}{suffix}"),
         SystemResult::SiblingReady { shard, created: true } => format!("shard {shard} created"),
         SystemResult::SiblingReady { shard, .. } => format!("shard {shard}{suffix}"),
-        SystemResult::VaultMoveBegun { id } => format!("hand-over {id}{suffix}"),
+        SystemResult::VaultMoveBegun { id } => format!("move {id}{suffix}"),
         SystemResult::VaultMoveDecided { owner, .. } if *owner == ShardId(1) => {
             format!("stays on {owner}{suffix}")
         }
         SystemResult::VaultMoveDecided { owner, .. } => format!("goes to {owner}{suffix}"),
-        SystemResult::VaultMoveEnded { id } => format!("hand-over {id} ended{suffix}"),
+        SystemResult::VaultMoveEnded { id } => format!("move {id} ended{suffix}"),
         SystemResult::ShardClosing { shard } => format!("shard {shard} is being closed"),
         SystemResult::RelocationBegun { transit } => {
             format!("relocation by shard {transit}{suffix}")

@@ -15,7 +15,7 @@ use super::entity::{
     ClosingEntity, REPLICA_ID_SEQUENCE, REPLICATION_FACTOR_KEY, SHARD_SEQUENCE, SettingEntity,
     ShardVaultsEntity, closing_key, shard_vaults_key,
 };
-use super::metadata_command::{Answer, InvalidCommand, MetadataCommand, check_range};
+use super::metadata_command::{Reply, InvalidCommand, MetadataCommand, check_range};
 use super::replicas::bury;
 use super::result::{PlanError, SystemFault, SystemRejection, SystemResult, reject_if};
 use crate::entry::ELASTIC_LEVEL;
@@ -43,7 +43,7 @@ impl MetadataCommand for CreateShards {
 
     ledger_proof::fields!(count, replication_factor);
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let shards: Vec<ShardEntity> = draft.list("shard/")?;
         let data_shards = shards.iter().filter(|shard| shard.id != ShardId::SYSTEM);
         let existing = data_shards.clone().count() as u64;
@@ -129,7 +129,7 @@ impl MetadataCommand for CreateSibling {
 
     ledger_proof::fields!(shard);
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let entity = settled_shard(self.shard, draft)?;
         if let Some(shard) = empty_sibling(&entity, draft)? {
             return Ok(SystemResult::SiblingReady { shard, created: false });
@@ -175,7 +175,7 @@ fn found_shard(nodes: &[NodeId], draft: &mut Draft<'_>) -> Result<ShardId, PlanE
     reject_if(id.0 > u64::from(u32::MAX), SystemRejection::IdsExhausted)?;
     let mut replicas = Vec::with_capacity(nodes.len());
     for &node in nodes {
-        replicas.push(ShardReplica::founding(node, ReplicaId(draft.draw(REPLICA_ID_SEQUENCE)?)));
+        replicas.push(ShardReplica::bootstrapping(node, ReplicaId(draft.draw(REPLICA_ID_SEQUENCE)?)));
     }
     draft.put(shard_key(id), &ShardEntity { id, epoch: 1, replicas });
     Ok(id)
@@ -221,7 +221,7 @@ impl MetadataCommand for CloseShard {
 
     ledger_proof::fields!(shard);
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let shard = self.shard;
         reject_if(shard == ShardId::SYSTEM, SystemRejection::UnknownShard { shard })?;
         let shards: Vec<ShardEntity> = draft.list("shard/")?;
@@ -279,7 +279,7 @@ impl MetadataCommand for SetReplicationFactor {
 
     ledger_proof::fields!(factor);
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let setting = SettingEntity { value: self.factor.into() };
         draft.put(REPLICATION_FACTOR_KEY.to_owned(), &setting);
         Ok(SystemResult::ReplicationFactorSet { factor: self.factor })
@@ -292,7 +292,7 @@ mod tests {
     use ledger_types::VaultRef;
 
     use super::super::EntityView as _;
-    use super::super::hand_over::tests::SIBLINGS;
+    use super::super::vault_move::tests::SIBLINGS;
     use super::super::script::{Script, run};
     use super::VAULTS_PER_STEP;
 
@@ -372,9 +372,9 @@ mod tests {
         let mut script = Script::new(SIBLINGS);
         script.run(
             "close 1                  => refused: shard 1 still has vault 1/0
-             begin 1 3 1/0 1/2        => hand-over 1
+             begin 1 3 1/0 1/2        => move 1
              decide 1 id=1 heights=1,1  => goes to 3
-             end 1 id=1               => hand-over 1 ended
+             end 1 id=1               => move 1 ended
              get shard/1              => shard 1 epoch 1: 1000@1
              close 1                  => shard 1 closed
              close 1                  => shard 1 closed, nothing changed
@@ -392,9 +392,9 @@ mod tests {
         script.run(
             "delete-vault 1/2     => vault 1/2 deleted
              deleted 1/2 epoch=1  => ended 1/2
-             begin 1 3 1/0        => hand-over 1
+             begin 1 3 1/0        => move 1
              decide 1 id=1 heights=1  => goes to 3
-             end 1 id=1           => hand-over 1 ended
+             end 1 id=1           => move 1 ended
              get shard-vaults/1   => 0 vaults
              close 1              => refused: shard 1 still has vault 1/2",
         );
@@ -406,8 +406,8 @@ mod tests {
     #[test]
     fn close_shard_scans_vaults_incrementally() {
         let mut script = Script::new(SIBLINGS);
-        script.run("begin 1 3 1/0 1/2  => hand-over 1\ndecide 1 id=1 heights=1,1  => goes to 3");
-        script.run("end 1 id=1  => hand-over 1 ended");
+        script.run("begin 1 3 1/0 1/2  => move 1\ndecide 1 id=1 heights=1,1  => goes to 3");
+        script.run("end 1 id=1  => move 1 ended");
         let elsewhere = script.get("vault/1/0").unwrap().unwrap();
         let elsewhere = VaultEntity::decode(&elsewhere).unwrap();
         for number in 10..10 + VAULTS_PER_STEP as u64 {
@@ -416,14 +416,14 @@ mod tests {
         }
         script.run(
             "close 1  => shard 1 is being closed
-             begin 3 1 1/2  => hand-over 2
+             begin 3 1 1/2  => move 2
              decide 3 id=2 heights=2  => stays on 1
-             end 3 id=2  => hand-over 2 ended
+             end 3 id=2  => move 2 ended
              get closing/1  => none
              close 1  => refused: shard 1 still has vault 1/2
-             begin 1 3 1/2  => hand-over 3
+             begin 1 3 1/2  => move 3
              decide 1 id=3 heights=3  => goes to 3
-             end 1 id=3  => hand-over 3 ended
+             end 1 id=3  => move 3 ended
              close 1  => shard 1 is being closed
              close 1  => shard 1 closed
              get closing/1  => none",

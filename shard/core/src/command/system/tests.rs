@@ -64,10 +64,10 @@ fn bodies_round_trip_and_reject_corruption() {
         let body = command.encode().expect("a legal command");
         strict(&command, &body, SystemCommand::decode);
         for (offset, mask) in (0..body.len()).flat_map(|at| [1, 0x80].map(|mask| (at, mask))) {
-            let mut damaged = body.clone();
-            damaged[offset] ^= mask;
-            if let Ok(other) = SystemCommand::decode(&damaged) {
-                assert_eq!(other.encode().as_deref(), Ok(&damaged[..]), "one encoding per command");
+            let mut corrupt = body.clone();
+            corrupt[offset] ^= mask;
+            if let Ok(other) = SystemCommand::decode(&corrupt) {
+                assert_eq!(other.encode().as_deref(), Ok(&corrupt[..]), "one encoding per command");
             }
         }
     }

@@ -11,7 +11,7 @@ use ledger_proof::trust::{BundleVoter, TrustBundle};
 
 use super::draft::Draft;
 use super::entity::FIRST_BUNDLE;
-use super::metadata_command::{Answer, InvalidCommand, MetadataCommand, check_range};
+use super::metadata_command::{Reply, InvalidCommand, MetadataCommand, check_range};
 use super::result::{SystemFault, SystemRejection, SystemResult, increment};
 
 /// A trust bundle is valid for ten years of 365 days.
@@ -73,7 +73,7 @@ impl MetadataCommand for StoreBundleLink {
         Ok(StoreBundleLink { sequence, link })
     }
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let sequence = self.sequence;
         // Clients start with the first bundle; nothing proves it.
         if sequence <= FIRST_BUNDLE || draft.get_bytes(&bundle_key(sequence))?.is_none() {

@@ -14,7 +14,7 @@ use super::entity::{
     DeletionEntity, FIRST_OWNER_EPOCH, PUBLIC_ID_MAX, PendingEntity, pending_key,
     vault_deletion_key, vault_sequence,
 };
-use super::metadata_command::{Answer, InvalidCommand, MetadataCommand, check_range};
+use super::metadata_command::{Reply, InvalidCommand, MetadataCommand, check_range};
 use super::result::{PlanError, SystemFault, SystemRejection, SystemResult, increment, reject_if};
 
 /// Which blocks of a vault keep their bodies.
@@ -84,7 +84,7 @@ impl MetadataCommand for CreateVault {
 
     ledger_proof::fields!(namespace, vault, retention);
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let namespace = draft.active_namespace(self.namespace)?.id;
         let vault = match self.vault {
             Some(vault) => vault,
@@ -100,7 +100,7 @@ impl MetadataCommand for CreateVault {
     }
 }
 
-fn existing(entity: &VaultEntity) -> Answer {
+fn existing(entity: &VaultEntity) -> Reply {
     let VaultEntity { vault, shard, owner_epoch, .. } = *entity;
     let pending = match entity.state {
         VaultState::Creating => true,
@@ -172,7 +172,7 @@ pub struct ActivateVault {
 impl MetadataCommand for ActivateVault {
     ledger_proof::fields!(vault, owner_epoch);
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let vault = self.vault;
         let entity = draft.vault(vault)?;
         if matches!(entity.state, VaultState::Deleting | VaultState::Deleted) {
@@ -202,7 +202,7 @@ impl MetadataCommand for DeleteVault {
 
     ledger_proof::fields!(vault);
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let (vault, namespace) = (self.vault, self.vault.namespace);
         let is_in_use = draft.namespace(namespace)?.state == NamespaceState::Active;
         let Some(entity) = draft.get::<VaultEntity>(&vault_key(vault))? else {
@@ -249,7 +249,7 @@ pub struct FinishDeleteVault {
 impl MetadataCommand for FinishDeleteVault {
     ledger_proof::fields!(vault, owner_epoch);
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let vault = self.vault;
         let entity = draft.vault(vault)?;
         check_owner_epoch(&entity, self.owner_epoch)?;
@@ -371,14 +371,14 @@ mod tests {
     #[test]
     fn numbers_out_of_range_never_enter_the_log() {
         let namespace = NamespaceId(1);
-        let refused = |vault: Option<u64>, mode, blocks| {
+        let rejected = |vault: Option<u64>, mode, blocks| {
             let (vault, retention) = (vault.map(VaultId), Retention { mode, blocks });
             CreateVault { namespace, vault, retention }.check().is_err()
         };
-        assert!(refused(Some(PUBLIC_ID_MAX + 1), RetentionMode::KeepAll, 0));
-        assert!(refused(None, RetentionMode::KeepAll, 1));
-        assert!(refused(None, RetentionMode::KeepBlocks, 0));
-        assert!(!refused(Some(PUBLIC_ID_MAX), RetentionMode::KeepBlocks, 1));
+        assert!(rejected(Some(PUBLIC_ID_MAX + 1), RetentionMode::KeepAll, 0));
+        assert!(rejected(None, RetentionMode::KeepAll, 1));
+        assert!(rejected(None, RetentionMode::KeepBlocks, 0));
+        assert!(!rejected(Some(PUBLIC_ID_MAX), RetentionMode::KeepBlocks, 1));
     }
 
     #[test]

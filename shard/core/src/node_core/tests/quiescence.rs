@@ -92,7 +92,7 @@ fn shard_fails_over_quiesces_without_the_node_and_catches_it_up() {
     cluster.propose(leader, 1, "write");
     settle(&mut cluster);
     let seen = status(&cluster, leader);
-    assert!(seen.silent_members == 1 && seen.lag_max > 0, "{seen:?}");
+    assert!(seen.unresponsive_members == 1 && seen.lag_max > 0, "{seen:?}");
     cluster.start(2);
     settle(&mut cluster);
     assert_eq!(cluster.leader(1), Some(2), "it is preferred");
@@ -117,9 +117,9 @@ fn unresponsive_follower_is_reported_without_waking_the_shard() {
     let mut cluster = quiesced(1);
     let sent = cluster.shard_messages;
     cluster.cut_links.insert((3, 2));
-    tick_until(&mut cluster, |cluster| status(cluster, 2).silent_members == 1);
+    tick_until(&mut cluster, |cluster| status(cluster, 2).unresponsive_members == 1);
     cluster.cut_links.clear();
-    tick_until(&mut cluster, |cluster| status(cluster, 2).silent_members == 0);
+    tick_until(&mut cluster, |cluster| status(cluster, 2).unresponsive_members == 0);
     assert_eq!(cluster.shard_messages, sent);
 }
 
@@ -137,7 +137,7 @@ fn leader_steps_down_in_a_partition_of_either_direction() {
 #[test]
 fn corrupt_follower_retries_its_wake_request_and_is_repaired() {
     let mut cluster = quiesced(1);
-    cluster.damage(3, 1, true);
+    cluster.corruption(3, 1, true);
     cluster.network.clear();
     settle(&mut cluster);
     cluster.check_repaired();
@@ -147,7 +147,7 @@ fn corrupt_follower_retries_its_wake_request_and_is_repaired() {
 fn shard_quiesces_after_corrupt_member_is_removed() {
     let mut cluster = quiesced(1);
     cluster.hold = true;
-    cluster.damage(3, 1, true);
+    cluster.corruption(3, 1, true);
     cluster.tick(4);
     cluster.crash(3);
     let enter = MemberChange::EnterJoint { promote: Vec::new(), remove: vec![ReplicaId(3)] };

@@ -232,7 +232,7 @@ fn lease_ends_with_term_role_replica_or_intact_state() {
             // raft-rs has reset its activity flags, so the corruption triggers no leadership transfer.
             node.wait(12 * TICK_MS);
             assert!(node.lease.is_some());
-            node.step(Input::Damaged { shard: SHARD, is_stopped: false });
+            node.step(Input::Corrupt { shard: SHARD, is_stopped: false });
         },
     ];
     for (number, end) in ends.into_iter().enumerate() {

@@ -119,7 +119,7 @@ fn replica_without_state_follows_members_from_metadata() {
     let mut boot = ReplicaBoot::new_shard(SHARD, ReplicaId(1), table([1]));
     boot.conf_state = ConfState::default();
     let mut replica = RaftReplica::new(boot, &CoreConfig::default());
-    replica.damaged(true);
+    replica.corrupt(true);
     let followed = |replica: &mut RaftReplica, leader| {
         report(replica, leader, MessageType::MsgHeartbeat, |_| {});
         replica.status().leader

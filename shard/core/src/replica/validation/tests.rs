@@ -15,7 +15,7 @@ const SHARD: ShardId = ShardId(1);
 
 /// Why replica 1 of three rejects a message.
 fn fault(effects: &Effects) -> Option<&MessageFault> {
-    effects.refused.first().map(|refused| &refused.fault)
+    effects.rejected.first().map(|rejected| &rejected.fault)
 }
 
 /// Entry 6, which creates a vault.
@@ -79,8 +79,8 @@ fn other_leaders_are_rejected_while_current_leader_is_active() {
     // Without a leader, an unknown peer may lead a newer configuration, so the members are queried.
     let later = |m: &mut Message| m.term = 8;
     let effects = report(&mut replica, 9, MessageType::MsgHeartbeat, later);
-    let asked: Vec<NodeId> = effects.messages.iter().map(|one| one.node).collect();
-    assert_eq!((replica.status().term, asked), (7, vec![NodeId(2), NodeId(3)]));
+    let requested: Vec<NodeId> = effects.messages.iter().map(|one| one.node).collect();
+    assert_eq!((replica.status().term, requested), (7, vec![NodeId(2), NodeId(3)]));
     let query = effects.messages[0].message.payload.clone();
     // Replica 3 names replica 9 of node 2, or no leader, or another node.
     for (leader, node, term) in [(0, 0, 7), (9, 3, 7), (9, 2, 8)] {
@@ -90,16 +90,16 @@ fn other_leaders_are_rejected_while_current_leader_is_active() {
         assert_eq!(replica.status().term, term, "{leader} on {node}");
     }
     // The replica reports its own leader when queried.
-    let answer = step_payload(&mut replica, query).messages.remove(0);
+    let reply = step_payload(&mut replica, query).messages.remove(0);
     let expected = [&[0, 2][..], &9u64.to_be_bytes(), &2u64.to_be_bytes()].concat();
-    assert_eq!((answer.node, answer.message.payload), (NodeId(3), expected));
+    assert_eq!((reply.node, reply.message.payload), (NodeId(3), expected));
 }
 
 /// A message of replica 3 that is not a Raft message.
 fn step_payload(replica: &mut RaftReplica, payload: Vec<u8>) -> Effects {
     let mut effects = Effects::default();
     replica.step(NodeId(3), Now::default(), &to_first(3, payload), &Peers::default(), &mut effects);
-    assert_eq!(effects.refused, []);
+    assert_eq!(effects.rejected, []);
     effects
 }
 
@@ -174,9 +174,9 @@ fn entry_bit_flips_are_detected_or_harmless() {
     for bit in 0..8 * bytes.len() {
         let mut bytes = bytes.clone();
         bytes[bit / 8] ^= 1 << (bit % 8);
-        let Ok(damaged) = Entry::decode(bytes.as_slice()) else { continue };
-        if append(damaged.clone()).1 == 6 {
-            let taken = from_raft_entry(SHARD, damaged);
+        let Ok(corrupt) = Entry::decode(bytes.as_slice()) else { continue };
+        if append(corrupt.clone()).1 == 6 {
+            let taken = from_raft_entry(SHARD, corrupt);
             assert_eq!(taken, from_raft_entry(SHARD, entry()), "bit {bit} changed what is logged");
         }
     }
@@ -191,14 +191,14 @@ fn invalid_membership_change_has_no_effect() {
     let (index, kind) = (6, EntryKind::ConfChangeV2);
     let data = change.encode_to_vec();
     let entry = LogEntry { index, term: 6, kind, data, checksum: None }.sealed(SHARD);
-    let damaged = LogEntry { term: 7, ..entry.clone() };
+    let corrupt = LogEntry { term: 7, ..entry.clone() };
     let mut committed =
         CommittedEntries { shard: SHARD, entries: vec![entry], members: Vec::new() };
     replica.apply_conf_changes(&mut committed);
     assert_eq!(committed.members[0].conf_state.voters, [1, 2, 3]);
     assert_eq!(replica.status().role, Role::Follower);
     let mut committed =
-        CommittedEntries { shard: SHARD, entries: vec![damaged], members: Vec::new() };
+        CommittedEntries { shard: SHARD, entries: vec![corrupt], members: Vec::new() };
     replica.apply_conf_changes(&mut committed);
     assert_eq!(committed.members, [], "apply stops at it");
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use ledger_types::{Digest, NodeId};
 
-use super::super::hand_over::VaultMoveDecision;
+use super::super::vault_move::VaultMoveDecision;
 use super::super::script::Script;
 use super::super::shards::VAULTS_PER_STEP;
 use super::super::{
@@ -46,7 +46,7 @@ fn change(shard: &ShardEntity, wanted: &[NodeId]) -> SystemCommand {
 /// What the leader of `_system` or of a shard does next, all from the stored entities.
 fn next_command(script: &Script) -> Option<SystemCommand> {
     let draft = Draft::new(script, 0);
-    if let Some(record) = draft.hand_overs().expect("hand-overs are well formed").pop() {
+    if let Some(record) = draft.vault_moves().expect("vault moves are well formed").pop() {
         let (source, id) = (record.source, record.id);
         return Some(match record.decision {
             VaultMoveDecision::Open => {
@@ -63,7 +63,7 @@ fn next_command(script: &Script) -> Option<SystemCommand> {
     }
     let relocation = relocations(script).pop()?;
     Some(match relocation.next_step(script).expect("its entities exist") {
-        RelocationStep::HandOver(begin) => SystemCommand::BeginVaultMove(begin),
+        RelocationStep::VaultMove(begin) => SystemCommand::BeginVaultMove(begin),
         RelocationStep::Placement => {
             let neighbor = relocation.neighbor(script).expect("its entities exist");
             let find = |id| shards.iter().find(|shard| shard.id == id).expect("it exists");
@@ -78,7 +78,7 @@ fn next_command(script: &Script) -> Option<SystemCommand> {
 /// The faults that can be injected in this state.
 fn faults(script: &Script) -> Vec<SystemCommand> {
     let mut faults = Vec::new();
-    for record in Draft::new(script, 0).hand_overs().expect("hand-overs are well formed") {
+    for record in Draft::new(script, 0).vault_moves().expect("vault moves are well formed") {
         let (source, id) = (record.source, record.id);
         faults.push(SystemCommand::DecideVaultMove(DecideVaultMove { source, id, released: None }));
     }
@@ -207,9 +207,9 @@ fn relocation_reserves_its_transit_shard() {
          begin 1 3 1/0 1/2        => refused: shard 3 is reserved for a vault move in progress
          begin 4 3 1/7            => refused: shard 3 is reserved for a vault move in progress
          close 3                  => refused: shard 3 is reserved for a vault move in progress
-         begin 1 4 1/0            => hand-over 1
+         begin 1 4 1/0            => move 1
          decide 1 id=1 heights=1  => goes to 4
-         end 1 id=1               => hand-over 1 ended",
+         end 1 id=1               => move 1 ended",
     );
 }
 
@@ -228,10 +228,10 @@ fn relocation_rejects_invalid_shards_and_vaults() {
          sibling 1         => shard 4 created
          relocate 1 4 1/2  => refused: vault 1/2 is moving to another shard
          close 2           => refused: shard 2 is reserved for a vault move in progress
-         begin 1 4 1/0     => hand-over 1
+         begin 1 4 1/0     => move 1
          relocate 1 2 1/0  => refused: vault 1/0 is moving to another shard
          decide 1 id=1     => stays on 1
-         end 1 id=1        => hand-over 1 ended
+         end 1 id=1        => move 1 ended
          change 2 epoch=1 add=1 remove=1003  => shard 2 epoch 2 adds 1012
          relocate 1 2 1/0  => refused: shard 2 has a membership change in progress
          relocate 2 1 1/1  => refused: shard 2 has a membership change in progress",
@@ -286,17 +286,17 @@ fn relocation_end_leaves_vaults_on_current_shard() {
          get shard/3              => none
          get tombstone/3/1006     => 1006 of shard 3 was on node 1
          relocate 1 2 1/2         => relocation by shard 4
-         begin 1 4 1/2            => hand-over 1
+         begin 1 4 1/2            => move 1
          stop 4                   => refused: shard 4 has an ownership transfer in progress
          decide 1 id=1 heights=1  => goes to 4
-         end 1 id=1               => hand-over 1 ended
+         end 1 id=1               => move 1 ended
          keys shard-by-load/      => shard-by-load/00000000000000000001/00000000000000000001 shard-by-load/00000000000000000001/00000000000000000002
          stop 4                   => relocation by shard 4 ended
          get vault/1/2            => vault 1/2 on 4 epoch 2 Active
          get shard/4              => shard 4 epoch 1: 1009@1 1010@2 1011@3
          get shard-vaults/4       => 1 vaults
          keys shard-by-load/      => shard-by-load/00000000000000000001/00000000000000000001 shard-by-load/00000000000000000001/00000000000000000002 shard-by-load/00000000000000000001/00000000000000000004
-         begin 4 1 1/2            => hand-over 2",
+         begin 4 1 1/2            => move 2",
     );
 }
 
@@ -305,16 +305,16 @@ fn relocation_moves_deleted_vaults_and_removes_transit_shard() {
     let mut script = Script::new(FAR_SHARDS);
     script.run(
         "relocate 1 2 1/0 1/2         => relocation by shard 3
-         begin 1 3 1/0 1/2            => hand-over 1
+         begin 1 3 1/0 1/2            => move 1
          decide 1 id=1 heights=1,1    => goes to 3
-         end 1 id=1                   => hand-over 1 ended
+         end 1 id=1                   => move 1 ended
          delete-vault 1/2             => vault 1/2 deleted
          deleted 1/2 epoch=2          => ended 1/2
          change 3 epoch=1 add=4,5,6 remove=1006,1007,1008  => shard 3 epoch 2 adds 1009 1010 1011
          finish 3 epoch=2             => shard 3 epoch 3 is settled
-         begin 3 2 1/0 1/2            => hand-over 2
+         begin 3 2 1/0 1/2            => move 2
          decide 3 id=2 heights=1,1    => goes to 2
-         end 3 id=2                   => hand-over 2 ended
+         end 3 id=2                   => move 2 ended
          get shard-vaults/2           => 2 vaults
          stop 3                       => relocation by shard 3 ended
          get shard/3                  => none

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use ledger_shard_core::command::CommandKind;
 use ledger_shard_core::command::adopt_vault::{AdoptVault, ReleasedTip};
 use ledger_shard_core::command::release_vault::ReleaseVault;
-use ledger_shard_core::command::system::hand_over::{
+use ledger_shard_core::command::system::vault_move::{
     MovingVault, VaultMoveDecision, VaultMoveEntity,
 };
 use ledger_shard_core::command::system::{DecideVaultMove, EndVaultMove, SystemCommand};
@@ -20,7 +20,7 @@ use ledger_types::ShardId;
 use super::directory::Directory;
 use super::{encoded, encoded_system};
 use crate::clock::Micros;
-use crate::disk::{DAMAGE, Disk};
+use crate::disk::{CORRUPTION, Disk};
 use crate::world::{Phase, Sabotage, World};
 
 /// Timeout for confirmation by all nodes, after which the source keeps its vaults.
@@ -54,12 +54,12 @@ impl World {
     /// Advances every vault move known to the node in slot `place`, if that node leads `_system`.
     pub(super) fn drive_from(&mut self, place: usize) {
         let Some(directory) = self.led_directory(place) else {
-            return self.hand_overs.tasks.retain(|(at, _), _| *at != place);
+            return self.vault_moves.tasks.retain(|(at, _), _| *at != place);
         };
-        let is_recorded = |id: &u64| directory.hand_overs.iter().any(|one| one.id == *id);
-        self.hand_overs.tasks.retain(|(at, id), _| *at != place || is_recorded(id));
+        let is_recorded = |id: &u64| directory.vault_moves.iter().any(|one| one.id == *id);
+        self.vault_moves.tasks.retain(|(at, id), _| *at != place || is_recorded(id));
         let mut is_step = false;
-        for record in &directory.hand_overs {
+        for record in &directory.vault_moves {
             is_step = true;
             match record.decision {
                 VaultMoveDecision::Open => self.decide(place, record),
@@ -74,7 +74,7 @@ impl World {
                 self.propose_system(place, &command);
             }
         }
-        if is_step && self.phase == Phase::Faults && self.hand_overs.chance.hits(CRASHES) {
+        if is_step && self.phase == Phase::Faults && self.vault_moves.chance.hits(CRASHES) {
             self.crash_driver(place);
         }
     }
@@ -91,7 +91,7 @@ impl World {
                 self.learn(&directory);
                 Some(directory)
             }
-            Err(QueryError::Fault(fault)) if fault == DAMAGE => {
+            Err(QueryError::Fault(fault)) if fault == CORRUPTION => {
                 self.unreadable(place, ShardId::SYSTEM);
                 None
             }
@@ -100,7 +100,7 @@ impl World {
     }
 
     fn crash_driver(&mut self, place: usize) {
-        let chance = &mut self.hand_overs.chance;
+        let chance = &mut self.vault_moves.chance;
         let (for_us, pick) = (1 + chance.below(1_000_000), chance.below(u64::MAX));
         self.counts.drivers_crashed += u64::from(self.crash_for(place, for_us, pick, false));
     }
@@ -112,23 +112,23 @@ impl World {
     /// Releases the vaults, collects confirmations, and proposes the ownership decision to `_system`.
     fn decide(&mut self, place: usize, record: &VaultMoveEntity) {
         let VaultMoveEntity { id, source, target, .. } = *record;
-        let task = self.hand_overs.tasks.remove(&(place, id));
+        let task = self.vault_moves.tasks.remove(&(place, id));
         let mut task = task.unwrap_or_else(|| Task {
             since: self.now,
             target_index: self.checker.last_committed(target),
             confirmed: BTreeMap::new(),
         });
-        let is_under_way = self.hand_overs.releasing.contains(&id);
+        let is_under_way = self.vault_moves.releasing.contains(&id);
         let decision = match is_under_way || self.can_confirm(source, target) {
             true => {
-                self.hand_overs.releasing.insert(id);
+                self.vault_moves.releasing.insert(id);
                 self.release(record, &mut task)
             }
             // Abort: a delayed command began the transfer during a membership change, which the simulated `_system`
             // does not see, or while a replica is corrupt.
             false => Some(None),
         };
-        self.hand_overs.tasks.insert((place, id), task);
+        self.vault_moves.tasks.insert((place, id), task);
         if let Some(released) = decision {
             let command = DecideVaultMove { source, id, released };
             self.propose_system(place, &SystemCommand::DecideVaultMove(command));
@@ -160,7 +160,7 @@ impl World {
             return None;
         }
         let is_late = self.now > task.since + CONFIRM_TIMEOUT_US;
-        let chance = &mut self.hand_overs.chance;
+        let chance = &mut self.vault_moves.chance;
         match is_confirmed && !chance.hits(200_000) {
             true => Some(tips.cloned()),
             false if is_confirmed || is_late || chance.hits(20_000) => Some(None),
@@ -198,7 +198,7 @@ impl World {
             _ => &[],
         };
         for (number, moving) in record.vaults.iter().enumerate() {
-            let (shard, epoch) = record.next_owner(moving).expect("the hand-over is decided");
+            let (shard, epoch) = record.next_owner(moving).expect("the vault move is decided");
             let body = AdoptVault { released: tips.get(number).copied(), log_epoch: 0 }.encode();
             self.propose_move(shard, encoded(moving.vault, epoch, CommandKind::AdoptVault, &body));
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use ledger_shard_core::refused_message::{MessageFault, RejectedMessage};
+use ledger_shard_core::rejected_message::{MessageFault, RejectedMessage};
 
 use crate::metrics::Metrics;
 
@@ -11,19 +11,19 @@ use crate::metrics::Metrics;
 const REPORT_EVERY_MS: u64 = 1_000;
 
 /// Counts all rejected messages and logs some.
-pub(crate) struct Refusals {
+pub(crate) struct Rejections {
     metrics: Arc<Metrics>,
     reported_ms: Option<u64>,
 }
 
-impl Refusals {
-    pub(crate) fn new(metrics: Arc<Metrics>) -> Refusals {
-        Refusals { metrics, reported_ms: None }
+impl Rejections {
+    pub(crate) fn new(metrics: Arc<Metrics>) -> Rejections {
+        Rejections { metrics, reported_ms: None }
     }
 
     /// Records the messages that a step rejected. `now_ms` is monotonic.
-    pub(crate) fn note(&mut self, refused: &[RejectedMessage], now_ms: u64) {
-        for RejectedMessage { shard, from, fault } in refused {
+    pub(crate) fn note(&mut self, rejected: &[RejectedMessage], now_ms: u64) {
+        for RejectedMessage { shard, from, fault } in rejected {
             self.metrics.messages_rejected[fault.number()].fetch_add(1, Ordering::Relaxed);
             // Replicas that have left a shard keep sending for a moment.
             let is_expected = *fault == MessageFault::UnknownPeer;

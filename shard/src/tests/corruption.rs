@@ -29,7 +29,7 @@ fn files_of(directory: &Path, family: Family) -> Vec<PathBuf> {
 }
 
 /// Flips a bit in the first block of every file of a column family.
-pub(crate) fn damage(directory: &Path, family: Family) {
+pub(crate) fn corruption(directory: &Path, family: Family) {
     let files = files_of(directory, family);
     assert!(!files.is_empty(), "there is a file of the {} family", family.name());
     for path in files {
@@ -97,7 +97,7 @@ fn mends(family: Family, mode: DriverMode) -> (RunningCluster, u64) {
     let mut all = written(config);
     let victim = all.leader(1).unwrap_or(1);
     all.kill(victim);
-    damage(&all.directory(victim), family);
+    corruption(&all.directory(victim), family);
     all.start_node(victim);
     all.commit(&writes(0, 41));
     // Small vaults of several shards share a block: it is emptied when the last of them is rebuilt.
@@ -111,7 +111,7 @@ fn mends(family: Family, mode: DriverMode) -> (RunningCluster, u64) {
         }
         rebuilt(&all, victim) > 0
             && reads_through(all.store(victim), family)
-            && SHARDS.iter().all(|&shard| !all.status(victim, shard).is_damaged)
+            && SHARDS.iter().all(|&shard| !all.status(victim, shard).is_corrupt)
     });
     all.commit(&writes(50, 5));
     all.wait_until_quiescent();
@@ -147,13 +147,13 @@ fn corrupt_vault_rows_are_repaired_and_node_sends_snapshots_again() {
         all.kill(node);
     }
     // Now only the repaired node has everything.
-    damage(&all.directory(others[0]), Family::Latest);
+    corruption(&all.directory(others[0]), Family::Latest);
     all.start_node(others[0]);
     all.commit(&writes(0, 62));
     wait_until("the other node is rebuilt from it", || {
         rebuilt(&all, others[0]) > 0
             && reads_through(all.store(others[0]), Family::Latest)
-            && SHARDS.iter().all(|&shard| !all.status(others[0], shard).is_damaged)
+            && SHARDS.iter().all(|&shard| !all.status(others[0], shard).is_corrupt)
     });
     all.start_node(others[1]);
     all.wait_until_quiescent();
@@ -168,7 +168,7 @@ fn check_failed_install_is_retried(mode: DriverMode) {
     all.commit(&writes(written, 10));
     all.wait_until_quiescent();
     wait_until("no replica is damaged", || {
-        SHARDS.iter().all(|&shard| !all.status(victim, shard).is_damaged)
+        SHARDS.iter().all(|&shard| !all.status(victim, shard).is_corrupt)
     });
     all.assert_equal_state();
     let metrics = all.metrics(victim);
@@ -202,7 +202,7 @@ fn lost_hard_state_blocks_voting_until_caught_up() {
     let directory = all.directory(victim);
     // A restart flushes memory to files.
     drop(open_store(&directory));
-    damage(&directory, Family::Raft);
+    corruption(&directory, Family::Raft);
     let store = open_store(&directory);
     let hard_state = StoreView::live(&store).get(Family::Raft, &raft_hard_state_key(shard));
     assert!(hard_state.is_err(), "it is lost");

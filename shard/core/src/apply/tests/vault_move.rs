@@ -107,7 +107,7 @@ fn wrong_shard(epoch: u64) -> CommandResult {
 fn vault_move_preserves_chain_keys_sequences_and_proofs() {
     let mut node = Node::new();
     let first = keyed(1, &[set("a", "1"), relate("doc:1", "owner", "user:x")]);
-    let answer = node.commit(SHARD, 1, &first);
+    let reply = node.commit(SHARD, 1, &first);
     let counting = |sequence| WriteCommand {
         client: "counter".to_owned(),
         ..numbered(sequence, &[set("b", &sequence.to_string())])
@@ -138,7 +138,7 @@ fn vault_move_preserves_chain_keys_sequences_and_proofs() {
         });
         // A retry of the first write returns the original result.
         let again = node.commit(owner, epoch, &first);
-        let expected = (answer.tx_id, answer.height, true);
+        let expected = (reply.tx_id, reply.height, true);
         assert_eq!((again.tx_id, again.height, again.repeated), expected);
         assert_eq!(node.commit(owner, epoch, &counting(epoch)).sequence, epoch);
         let duplicate = CommandResult::Write(WriteResult::SequenceDuplicate { last: epoch });
@@ -225,17 +225,17 @@ fn replica_that_missed_release_readopts_only_after_applying_it() {
 }
 
 /// A view in which some rows are unreadable.
-struct Damaged<'a> {
+struct Corrupt<'a> {
     rows: &'a MemoryRows,
     /// All rows of this vault are unreadable, except those in the shards' ownership tables.
     vault: VaultRef,
 }
 
-impl StateView for Damaged<'_> {
+impl StateView for Corrupt<'_> {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, ReadFault> {
-        let is_damaged = key == vault_row_key(self.vault)
+        let is_corrupt = key == vault_row_key(self.vault)
             || family != Family::Vaults && key.starts_with(&self.vault.to_bytes());
-        match is_damaged {
+        match is_corrupt {
             true => Err(ReadFault::Corrupt { what: "a block is damaged" }),
             false => self.rows.get(family, key),
         }
@@ -259,7 +259,7 @@ fn corruption_in_moved_vault_does_not_stop_source_shard() {
     let late = node.entry(SHARD, &[command(vault(), &keyed(2, &[set("a", "2")]))]);
     let corrupt_apply = |node: &mut Node, entry: &CommittedEntries| {
         let machine = &mut node.machine;
-        let view = Damaged { rows: &machine.rows, vault: vault() };
+        let view = Corrupt { rows: &machine.rows, vault: vault() };
         let mut output = ApplyOutput::default();
         let applied = machine.applier.apply(std::slice::from_ref(entry), &view, &mut output);
         machine.restart();

@@ -157,7 +157,7 @@ async fn leader_with_corrupt_snapshot_source_transfers_leadership() {
             let has_final_members = conf.voters_outgoing.is_empty() && conf.learners.is_empty();
             let is_new = conf.voters.iter().any(|&id| id > 1_000);
             let is_idle = status.snapshot_phase() == v1::SnapshotPhase::None;
-            if !(has_final_members && is_new && is_idle && status.damage.is_empty()) {
+            if !(has_final_members && is_new && is_idle && status.corruption.is_empty()) {
                 return Err(format!("{status:?}"));
             }
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ledger_proof::ReadFault;
 use ledger_proof::system_entity::{SystemEntity, VaultEntity, vault_key};
 use ledger_shard_core::command::system::EntityView;
-use ledger_shard_core::command::system::hand_over::{VAULT_MOVE_PREFIX, VaultMoveEntity};
+use ledger_shard_core::command::system::vault_move::{VAULT_MOVE_PREFIX, VaultMoveEntity};
 use ledger_shard_core::command::system::relocation::{RELOCATION_PREFIX, RelocationEntity};
 use ledger_shard_core::query::{self, Entity, EntityQuery, PageLimits, QueryError};
 use ledger_types::{ShardId, VaultRef};
@@ -20,7 +20,7 @@ use crate::world::World;
 pub(super) struct Directory {
     /// Block height of `_system` on the replica that was read.
     pub(super) height: u64,
-    pub(super) hand_overs: Vec<VaultMoveEntity>,
+    pub(super) vault_moves: Vec<VaultMoveEntity>,
     pub(super) relocations: Vec<RelocationEntity>,
     pub(super) owners: BTreeMap<VaultRef, Owner>,
 }
@@ -97,7 +97,7 @@ impl World {
         }
         Ok(Directory {
             height: query::stored_row(disk, VaultRef::SYSTEM)?.height,
-            hand_overs: entities.list(VAULT_MOVE_PREFIX)?,
+            vault_moves: entities.list(VAULT_MOVE_PREFIX)?,
             relocations: entities.list(RELOCATION_PREFIX)?,
             owners,
         })

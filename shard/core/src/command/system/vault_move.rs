@@ -14,7 +14,7 @@ use ledger_types::{OwnerEpoch, ShardId, VaultRef};
 
 use super::draft::Draft;
 use super::entity::closing_key;
-use super::metadata_command::{Answer, InvalidCommand, MetadataCommand, check_range, read_list};
+use super::metadata_command::{Reply, InvalidCommand, MetadataCommand, check_range, read_list};
 use super::result::{PlanError, SystemFault, SystemRejection, SystemResult, increment, reject_if};
 use super::shards::{nodes_of, settled_shard};
 use crate::command::adopt_vault::ReleasedTip;
@@ -23,7 +23,7 @@ use crate::entry::ELASTIC_LEVEL;
 /// Key prefix of ownership transfer records.
 pub const VAULT_MOVE_PREFIX: &str = "handover/";
 /// Maximum number of vaults in one transfer.
-pub const HAND_OVER_VAULTS_MAX: usize = 64;
+pub const VAULTS_PER_MOVE_MAX: usize = 64;
 /// Bytes of a vault in a record, without its tip.
 const VAULT_LEN: usize = VaultRef::LEN + 8;
 
@@ -110,7 +110,7 @@ impl SystemEntity for VaultMoveEntity {
         let id = reader.u64("transfer ID")?;
         let source = ShardId(reader.u64("source")?);
         let target = ShardId(reader.u64("target")?);
-        let vaults = read_list(reader, "vaults", (HAND_OVER_VAULTS_MAX, VAULT_LEN), |reader| {
+        let vaults = read_list(reader, "vaults", (VAULTS_PER_MOVE_MAX, VAULT_LEN), |reader| {
             let vault = VaultRef::read_field(reader, "vault")?;
             Ok(MovingVault { vault, owner_epoch: OwnerEpoch(reader.u64("owner epoch")?) })
         })?;
@@ -159,20 +159,20 @@ fn write_tips(tips: &[ReleasedTip], writer: &mut Writer<'_>) {
 }
 
 fn read_tips(reader: &mut Reader<'_>) -> Result<Vec<ReleasedTip>, DecodeError> {
-    read_list(reader, "released tips", (HAND_OVER_VAULTS_MAX, 40), |reader| {
+    read_list(reader, "released tips", (VAULTS_PER_MOVE_MAX, 40), |reader| {
         let height = reader.u64("released height")?;
         Ok(ReleasedTip { height, block_hash: reader.digest("released block hash")? })
     })
 }
 
 impl Draft<'_> {
-    pub(super) fn hand_overs(&self) -> Result<Vec<VaultMoveEntity>, SystemFault> {
+    pub(super) fn vault_moves(&self) -> Result<Vec<VaultMoveEntity>, SystemFault> {
         self.list(VAULT_MOVE_PREFIX)
     }
 
     /// True if the shard is the source or the target of a transfer.
     pub(super) fn is_handing_over(&self, shard: ShardId) -> Result<bool, SystemFault> {
-        Ok(self.hand_overs()?.iter().any(|one| one.involves(shard)))
+        Ok(self.vault_moves()?.iter().any(|one| one.involves(shard)))
     }
 
     /// Rejects the command if the shard takes part in a transfer.
@@ -184,7 +184,7 @@ impl Draft<'_> {
     pub(super) fn check_not_moving(&self, vault: VaultRef) -> Result<(), PlanError> {
         let is_moving =
             |one: &VaultMoveEntity| one.vaults.iter().any(|moving| moving.vault == vault);
-        let is_moving = self.hand_overs()?.iter().any(is_moving);
+        let is_moving = self.vault_moves()?.iter().any(is_moving);
         reject_if(is_moving, SystemRejection::VaultMoving { vault })
     }
 }
@@ -222,10 +222,10 @@ impl MetadataCommand for BeginVaultMove {
     fn read(reader: &mut Reader<'_>) -> Result<BeginVaultMove, DecodeError> {
         let source = ShardId(reader.u64("source")?);
         let target = ShardId(reader.u64("target")?);
-        Ok(BeginVaultMove { source, target, vaults: read_vaults(reader, HAND_OVER_VAULTS_MAX)? })
+        Ok(BeginVaultMove { source, target, vaults: read_vaults(reader, VAULTS_PER_MOVE_MAX)? })
     }
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let BeginVaultMove { source, target, .. } = *self;
         if let Some(known) = draft.get::<VaultMoveEntity>(&vault_move_key(source))? {
             let is_this = known.target == target
@@ -249,7 +249,7 @@ impl MetadataCommand for BeginVaultMove {
 
 /// Checks that the number of vaults is within the limit and that they are strictly ascending.
 pub(super) fn check_vaults(vaults: &[VaultRef]) -> Result<(), InvalidCommand> {
-    check_range("vaults", vaults.len() as u64, 1..=HAND_OVER_VAULTS_MAX as u64)?;
+    check_range("vaults", vaults.len() as u64, 1..=VAULTS_PER_MOVE_MAX as u64)?;
     match vaults.is_sorted_by(|one, next| one < next) {
         true => Ok(()),
         false => Err(InvalidCommand::VaultOrder),
@@ -307,7 +307,7 @@ impl MetadataCommand for DecideVaultMove {
 
     fn check(&self) -> Result<(), InvalidCommand> {
         let tips = self.released.as_ref().map_or(1, Vec::len) as u64;
-        check_range("released vaults", tips, 1..=HAND_OVER_VAULTS_MAX as u64)
+        check_range("released vaults", tips, 1..=VAULTS_PER_MOVE_MAX as u64)
     }
 
     fn write(&self, out: &mut Writer<'_>) {
@@ -329,7 +329,7 @@ impl MetadataCommand for DecideVaultMove {
         Ok(DecideVaultMove { source, id, released })
     }
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let DecideVaultMove { source, id, ref released } = *self;
         let record = draft.get::<VaultMoveEntity>(&vault_move_key(source))?;
         let mut record =
@@ -357,7 +357,7 @@ pub(super) fn abort_undecided_transfers(
     shards: impl Fn(ShardId) -> bool,
     draft: &mut Draft<'_>,
 ) -> Result<(), SystemFault> {
-    for mut record in draft.hand_overs()? {
+    for mut record in draft.vault_moves()? {
         let is_concerned = shards(record.source) || shards(record.target);
         if is_concerned && record.decision == VaultMoveDecision::Open {
             record.decision = VaultMoveDecision::Source;
@@ -403,7 +403,7 @@ impl MetadataCommand for EndVaultMove {
 
     ledger_proof::fields!(source, id);
 
-    fn plan(&self, draft: &mut Draft<'_>) -> Answer {
+    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let (id, key) = (self.id, vault_move_key(self.source));
         let record = draft.get::<VaultMoveEntity>(&key)?.filter(|record| record.id == id);
         match record.map(|record| record.decision) {
@@ -437,8 +437,8 @@ pub(super) mod tests {
     fn transfer_begins_once_and_blocks_conflicting_changes() {
         let mut script = Script::new(SIBLINGS);
         script.run(
-            "begin 1 3 1/0 1/2       => hand-over 1
-             begin 1 3 1/0 1/2       => hand-over 1, nothing changed
+            "begin 1 3 1/0 1/2       => move 1
+             begin 1 3 1/0 1/2       => move 1, nothing changed
              begin 1 3 1/0           => refused: shard 1 has an ownership transfer in progress
              begin 3 1 1/0           => refused: shard 3 has an ownership transfer in progress
              get handover/1          => 1: 1 to 3: 1/0@1 1/2@1 Open
@@ -450,7 +450,7 @@ pub(super) mod tests {
              change 3 epoch=1 add=2  => refused: shard 3 has an ownership transfer in progress
              close 3                 => refused: shard 3 has an ownership transfer in progress
              decide 1 id=1           => stays on 1
-             end 1 id=1              => hand-over 1 ended
+             end 1 id=1              => move 1 ended
              delete-vault 1/2        => vault 1/2 deleted",
         );
     }
@@ -470,7 +470,7 @@ pub(super) mod tests {
              delete-vault 1/2  => vault 1/2 deleted
              begin 1 3 1/2     => refused: vault 1/2 is being deleted
              deleted 1/2 epoch=1  => ended 1/2
-             begin 1 3 1/2     => hand-over 1",
+             begin 1 3 1/2     => move 1",
         );
     }
 
@@ -481,8 +481,8 @@ pub(super) mod tests {
             let vaults = vaults.iter().map(|vault| VaultRef::new(1, *vault)).collect();
             BeginVaultMove { source, target, vaults }.check().is_ok()
         };
-        let most: Vec<u64> = (0..HAND_OVER_VAULTS_MAX as u64).collect();
-        let more: Vec<u64> = (0..=HAND_OVER_VAULTS_MAX as u64).collect();
+        let most: Vec<u64> = (0..VAULTS_PER_MOVE_MAX as u64).collect();
+        let more: Vec<u64> = (0..=VAULTS_PER_MOVE_MAX as u64).collect();
         assert!(is_legal(&[4]) && is_legal(&most));
         assert!(!is_legal(&[]) && !is_legal(&more) && !is_legal(&[2, 1]) && !is_legal(&[1, 1]));
     }
@@ -491,7 +491,7 @@ pub(super) mod tests {
     fn transfer_commits_to_target_once() {
         let mut script = Script::new(SIBLINGS);
         script.run(
-            "begin 1 3 1/0 1/2        => hand-over 1
+            "begin 1 3 1/0 1/2        => move 1
              decide 1 id=2 heights=4,5  => refused: no matching ownership transfer with ID 2
              decide 1 id=1 heights=4  => refused: no matching ownership transfer with ID 1
              end 1 id=1               => refused: ownership transfer 1 is not decided yet
@@ -503,10 +503,10 @@ pub(super) mod tests {
              get shard-vaults/3       => 2 vaults
              keys shard-by-load/00000000000000000002  => shard-by-load/00000000000000000002/00000000000000000003
              get handover/1           => 1: 1 to 3: 1/0@1 1/2@1 Target 4 5
-             end 1 id=1               => hand-over 1 ended
-             end 1 id=1               => hand-over 1 ended, nothing changed
+             end 1 id=1               => move 1 ended
+             end 1 id=1               => move 1 ended, nothing changed
              get handover/1           => none
-             begin 3 1 1/2            => hand-over 2
+             begin 3 1 1/2            => move 2
              decide 1 id=1            => refused: no matching ownership transfer with ID 1",
         );
     }
@@ -515,12 +515,12 @@ pub(super) mod tests {
     fn transfer_abort_skips_the_targets_epoch() {
         let mut script = Script::new(SIBLINGS);
         script.run(
-            "begin 1 3 1/2            => hand-over 1
+            "begin 1 3 1/2            => move 1
              decide 1 id=1            => stays on 1
              decide 1 id=1 heights=4  => stays on 1, nothing changed
              get vault/1/2            => vault 1/2 on 1 epoch 3 Active
              get shard-vaults/1       => 2 vaults
-             end 1 id=1               => hand-over 1 ended",
+             end 1 id=1               => move 1 ended",
         );
     }
 
@@ -531,7 +531,7 @@ pub(super) mod tests {
             "delete-vault 1/2         => vault 1/2 deleted
              deleted 1/2 epoch=1      => ended 1/2
              get shard-vaults/1       => 1 vaults
-             begin 1 3 1/2            => hand-over 1
+             begin 1 3 1/2            => move 1
              decide 1 id=1 heights=4  => goes to 3
              get vault/1/2            => vault 1/2 on 3 epoch 2 Deleted
              get shard-vaults/1       => 1 vaults

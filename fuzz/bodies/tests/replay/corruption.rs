@@ -17,24 +17,24 @@ const FORMS_MAX: usize = 1500;
 
 /// Mutations of an input, in a deterministic order.
 pub(crate) fn all(target: &str, input: &[u8]) -> Vec<Vec<u8>> {
-    let mut damaged = Vec::new();
+    let mut corrupt = Vec::new();
     for place in 0..input.len() {
         // The flipped bit differs from byte to byte, so that each bit position is covered.
-        damaged.push(with(input, place, &[input[place] ^ (1 << (place % 8))]));
-        damaged.push(input[..place].to_vec());
+        corrupt.push(with(input, place, &[input[place] ^ (1 << (place % 8))]));
+        corrupt.push(input[..place].to_vec());
         for (width, byte) in [(1, 0xFF), (2, 0xFF), (4, 0xFF), (8, 0xFF), (4, 0x00), (8, 0x7F)] {
             if place + width <= input.len() {
-                damaged.push(with(input, place, &[byte; 8][..width]));
+                corrupt.push(with(input, place, &[byte; 8][..width]));
             }
         }
         if place % 16 == 0 {
             let after = &input[(place + 16).min(input.len())..];
-            damaged.push([&input[..place], after].concat());
-            damaged.push([input, &input[place..]].concat());
+            corrupt.push([&input[..place], after].concat());
+            corrupt.push([input, &input[place..]].concat());
         }
     }
     let most = COSTLY.iter().find(|(name, _)| *name == target).map_or(FORMS_MAX, |(_, most)| *most);
-    let mut tried: Vec<Vec<u8>> = evenly(damaged, most);
+    let mut tried: Vec<Vec<u8>> = evenly(corrupt, most);
     tried.push([input, &[0]].concat());
     tried.push([input, input].concat());
     tried.push([&[0], input].concat());

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ledger_shard_core::command::CommandKind;
 use ledger_shard_core::command::release_vault::ReleaseVault;
-use ledger_shard_core::command::system::hand_over::VaultMoveEntity;
+use ledger_shard_core::command::system::vault_move::VaultMoveEntity;
 use ledger_shard_core::command::system::{BeginRelocation, BeginVaultMove, SystemCommand};
 use ledger_shard_core::effects::{CommittedEntries, Input};
 use ledger_shard_core::entry::{Command, EntryData, LogEntry};
@@ -113,7 +113,7 @@ impl VaultMoves {
 
     /// True if the members of a shard must stay as they are.
     pub(crate) fn involves(&self, shard: ShardId) -> bool {
-        self.directory.hand_overs.iter().any(|one| one.involves(shard))
+        self.directory.vault_moves.iter().any(|one| one.involves(shard))
     }
 
     /// Records the owner that `_system` names. Returns true if it changed.
@@ -198,8 +198,8 @@ impl World {
     /// True if a vault is moving and one of its two shards has another replica that is not intact. Each shard's budget
     /// counts only its own replicas, but the vault's rows pass through both.
     pub(crate) fn is_second_fault_of_moving(&self, place: usize) -> bool {
-        let VaultMoves { directory, releasing, .. } = &self.hand_overs;
-        let records = directory.hand_overs.iter().filter(|one| releasing.contains(&one.id));
+        let VaultMoves { directory, releasing, .. } = &self.vault_moves;
+        let records = directory.vault_moves.iter().filter(|one| releasing.contains(&one.id));
         let mut shards = records.flat_map(|one| [one.source, one.target]);
         shards.any(|shard| self.is_second_fault(place, Some(shard)))
     }
@@ -213,13 +213,13 @@ impl World {
         let is_other = |one: &ShardId| ![*shard, ShardId::SYSTEM].contains(one);
         let adopts_again = replaced.get(shard).is_some_and(|&last| adopts_until(entries, last));
         let may_lack = adopts_again || replaced.keys().any(is_other);
-        self.hand_overs.is_on && *shard != ShardId::SYSTEM && may_lack
+        self.vault_moves.is_on && *shard != ShardId::SYSTEM && may_lack
     }
 
     /// Describes a move that has not ended.
     pub(crate) fn unfinished_move(&self) -> Option<String> {
-        let Directory { hand_overs, relocations, .. } = &self.hand_overs.directory;
-        if let Some(record) = hand_overs.first() {
+        let Directory { vault_moves, relocations, .. } = &self.vault_moves.directory;
+        if let Some(record) = vault_moves.first() {
             return Some(format!("vault move in progress: {record:?}"));
         }
         if let Some(record) = relocations.first() {
@@ -231,11 +231,11 @@ impl World {
 
     /// Takes the next step of every move, and begins others.
     pub(crate) fn drive_vault_moves(&mut self) {
-        if !self.hand_overs.is_on || self.phase == Phase::Setup {
+        if !self.vault_moves.is_on || self.phase == Phase::Setup {
             return;
         }
         for place in 0..self.nodes.len() {
-            let known = self.hand_overs.directory.height;
+            let known = self.vault_moves.directory.height;
             let row = query::stored_row(&self.nodes[place].disk, VaultRef::SYSTEM);
             if row.is_ok_and(|row| row.height > known)
                 && let Ok(directory) = self.directory_at(place)
@@ -246,7 +246,7 @@ impl World {
         match self.phase {
             Phase::Faults => {
                 self.repeat_command();
-                self.ask_for_move();
+                self.request_move();
             }
             _ => self.wake_idle_shards(),
         }
@@ -258,16 +258,16 @@ impl World {
 
     /// Adopts the metadata from a replica of `_system`, if it is newer.
     fn learn(&mut self, directory: &Directory) {
-        let before = &self.hand_overs.directory;
+        let before = &self.vault_moves.directory;
         if directory.height <= before.height {
             return;
         }
         let is_over =
-            |one: &&VaultMoveEntity| directory.hand_overs.iter().all(|other| other.id != one.id);
-        self.counts.hand_overs += before.hand_overs.iter().filter(is_over).count() as u64;
-        self.hand_overs.directory = directory.clone();
+            |one: &&VaultMoveEntity| directory.vault_moves.iter().all(|other| other.id != one.id);
+        self.counts.vault_moves += before.vault_moves.iter().filter(is_over).count() as u64;
+        self.vault_moves.directory = directory.clone();
         for (&vault, &owner) in &directory.owners {
-            if self.hand_overs.take_owner(vault, owner) {
+            if self.vault_moves.take_owner(vault, owner) {
                 self.report(|| format!("vault {vault} belongs to {owner:?}"));
             }
         }
@@ -275,19 +275,19 @@ impl World {
 
     /// Replays an earlier command, simulating a stale driver or a delayed message.
     fn repeat_command(&mut self) {
-        let hand_overs = &mut self.hand_overs;
-        if hand_overs.commands.is_empty() || !hand_overs.chance.hits(COMMAND_REPLAY_PPM) {
+        let vault_moves = &mut self.vault_moves;
+        if vault_moves.commands.is_empty() || !vault_moves.chance.hits(COMMAND_REPLAY_PPM) {
             return;
         }
-        let number = hand_overs.chance.place(hand_overs.commands.len());
-        let command = hand_overs.commands.iter().nth(number).cloned();
+        let number = vault_moves.chance.place(vault_moves.commands.len());
+        let command = vault_moves.commands.iter().nth(number).cloned();
         let (shard, command) = command.expect("there are more commands");
         self.propose_move(shard, command);
     }
 
     /// Simulates an operator's request to move one vault, or all vaults of its shard.
-    fn ask_for_move(&mut self) {
-        let chance = &mut self.hand_overs.chance;
+    fn request_move(&mut self) {
+        let chance = &mut self.vault_moves.chance;
         if !chance.hits(MOVE_REQUEST_PPM) {
             return;
         }
@@ -295,8 +295,8 @@ impl World {
         let chosen = known[chance.place(known.len())].1;
         let (are_all, is_far, sibling) =
             (chance.hits(300_000), chance.hits(RELOCATION_PPM), SIBLINGS[chance.place(2)]);
-        let source = self.hand_overs.owner(chosen).0;
-        let is_meant = |vault: &VaultRef| are_all && self.hand_overs.owner(*vault).0 == source;
+        let source = self.vault_moves.owner(chosen).0;
+        let is_meant = |vault: &VaultRef| are_all && self.vault_moves.owner(*vault).0 == source;
         let vaults = known.iter().map(|(_, vault)| *vault);
         let vaults = vaults.filter(|vault| *vault == chosen || is_meant(vault)).collect();
         let (target, is_far) = match SIBLINGS.iter().find(|one| **one != source) {
@@ -307,7 +307,7 @@ impl World {
             _ => return,
         };
         let command = match is_far {
-            true if !self.hand_overs.directory.relocations.is_empty() => return,
+            true if !self.vault_moves.directory.relocations.is_empty() => return,
             true => {
                 let pause_max_ms = PAUSE_MAX_MS;
                 let begin = BeginRelocation { source, target, pause_max_ms, vaults };
@@ -352,7 +352,7 @@ impl World {
 
     /// Proposes a command on this node, whether it leads the shard or not.
     fn propose_at(&mut self, place: usize, shard: ShardId, command: Vec<u8>) {
-        self.hand_overs.commands.insert((shard, command.clone()));
+        self.vault_moves.commands.insert((shard, command.clone()));
         let token = self.clients.token(place, Waiter::Nobody);
         let deadline_ms = self.nodes[place].clock.now(self.now).monotonic_ms + DEADLINE_MS;
         self.give(place, Input::Propose { shard, token, command, deadline_ms });
@@ -374,7 +374,7 @@ impl World {
 
     /// True if an ownership transfer between two shards could begin now.
     fn are_ready(&self, one: ShardId, other: ShardId) -> bool {
-        let is_busy = |shard| self.hand_overs.involves(shard);
+        let is_busy = |shard| self.vault_moves.involves(shard);
         !is_busy(one) && !is_busy(other) && self.can_confirm(one, other)
     }
 }

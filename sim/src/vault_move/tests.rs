@@ -6,21 +6,21 @@ use ledger_types::ReplicaId;
 use super::*;
 use crate::world::Options;
 
-fn hand_overs() -> VaultMoves {
+fn vault_moves() -> VaultMoves {
     VaultMoves::new(1, true, &mut Swarm::draw(1))
 }
 
 /// The first invariant that these owned table entries violate. Each is a shard, an epoch, and whether the shard owns
 /// the vault.
 fn broken(owners: &[(u64, u64)], lines: &[(u64, u64, bool)]) -> &'static str {
-    let (vault, mut hand_overs) = (VaultRef::new(1, 0), hand_overs());
+    let (vault, mut vault_moves) = (VaultRef::new(1, 0), vault_moves());
     for &(shard, epoch) in owners {
-        hand_overs.take_owner(vault, (ShardId(shard), OwnerEpoch(epoch)));
+        vault_moves.take_owner(vault, (ShardId(shard), OwnerEpoch(epoch)));
     }
     for &(shard, epoch, is_owner) in lines {
         let state = if is_owner { OwnedState::Active } else { OwnedState::Released };
         let line = OwnedRow { owner_epoch: OwnerEpoch(epoch), state };
-        if let Err((rule, _)) = hand_overs.check_line(vault, ShardId(shard), line) {
+        if let Err((rule, _)) = vault_moves.check_line(vault, ShardId(shard), line) {
             return rule;
         }
     }
@@ -48,13 +48,13 @@ fn system_records_initial_owners_and_all_moves_finish() {
     let mut moves = 0;
     for seed in 1..=3 {
         let mut options = Options::new(seed, 10_000);
-        options.hands_over = true;
+        options.moves_vaults = true;
         let mut world = World::new(options, None);
         world.run();
         assert_eq!(world.violation, None, "seed {seed}");
         assert_eq!(world.unfinished_move(), None, "seed {seed}");
         for &(shard, vault) in &world.clients.vaults {
-            let owners = &world.hand_overs.owners[&vault];
+            let owners = &world.vault_moves.owners[&vault];
             assert_eq!(owners.first(), Some(&(shard, EPOCH)), "seed {seed}, vault {vault}");
             moves += owners.len() - 1;
         }

@@ -121,26 +121,26 @@ impl SnapshotParts {
         staging.finish()
     }
 
-    fn refusal(&self) -> VerifyError {
+    fn rejection(&self) -> VerifyError {
         match self.receive().unwrap_err() {
-            SnapshotError::Refused(error) => error,
+            SnapshotError::Rejected(error) => error,
             other => panic!("{other}"),
         }
     }
 }
 
 /// Asserts that the corrupt snapshot is rejected with this error.
-macro_rules! refused {
-    ($damaged:expr, $pattern:pat $(if $guard:expr)?) => {
-        let error = $damaged.refusal();
+macro_rules! rejected {
+    ($corrupt:expr, $pattern:pat $(if $guard:expr)?) => {
+        let error = $corrupt.rejection();
         assert!(matches!(error, $pattern $(if $guard)?), "{error}");
     };
 }
 
 /// Asserts that verification reports a vault integrity issue of this kind.
 macro_rules! found {
-    ($damaged:expr, $kind:ident) => {
-        match $damaged.refusal() {
+    ($corrupt:expr, $kind:ident) => {
+        match $corrupt.rejection() {
             VerifyError::Vault { issue, .. } => {
                 assert_eq!(issue.kind, IssueKind::$kind, "{}", issue.detail);
             }
@@ -174,9 +174,9 @@ fn verify_detects_flipped_byte_in_every_column_family() {
     for family in families {
         let file = whole.file_of(family);
         for place in [0, 3, whole.files[file].len() / 2, whole.files[file].len() - 1] {
-            let mut damaged = whole.clone();
-            damaged.files[file][place] ^= 0x10;
-            let error = damaged.receive().unwrap_err();
+            let mut corrupt = whole.clone();
+            corrupt.files[file][place] ^= 0x10;
+            let error = corrupt.receive().unwrap_err();
             let is_it = matches!(error, SnapshotError::FileDigest { file: found } if found as usize == file);
             assert!(is_it, "{family:?}, byte {place}: {error}");
         }
@@ -187,50 +187,50 @@ fn verify_detects_flipped_byte_in_every_column_family() {
 fn verify_rejects_invalid_framing() {
     let whole = loose();
     for lost in [1, 5, 100] {
-        let mut damaged = whole.clone();
-        let len = damaged.files[0].len();
-        damaged.files[0].truncate(len - lost);
-        damaged.fix(0);
-        refused!(damaged, VerifyError::Framing { file: 0, .. });
+        let mut corrupt = whole.clone();
+        let len = corrupt.files[0].len();
+        corrupt.files[0].truncate(len - lost);
+        corrupt.fix(0);
+        rejected!(corrupt, VerifyError::Framing { file: 0, .. });
     }
-    let mut damaged = whole.clone();
-    damaged.files[0].push(0);
-    damaged.fix(0);
-    refused!(damaged, VerifyError::Framing { file: 0, .. });
+    let mut corrupt = whole.clone();
+    corrupt.files[0].push(0);
+    corrupt.fix(0);
+    rejected!(corrupt, VerifyError::Framing { file: 0, .. });
     // A length beyond all limits, and one beyond the file, allocate no memory.
     for value_len in [u32::MAX, 1 << 20] {
-        let mut damaged = whole.clone();
-        damaged.files[0][2..6].copy_from_slice(&value_len.to_be_bytes());
-        damaged.fix(0);
-        refused!(damaged, VerifyError::Framing { file: 0, offset: 0 });
+        let mut corrupt = whole.clone();
+        corrupt.files[0][2..6].copy_from_slice(&value_len.to_be_bytes());
+        corrupt.fix(0);
+        rejected!(corrupt, VerifyError::Framing { file: 0, offset: 0 });
     }
-    let mut damaged = whole.clone();
-    damaged.manifest.files[0].rows += 1;
-    refused!(damaged, VerifyError::RowCount { file: 0, .. });
+    let mut corrupt = whole.clone();
+    corrupt.manifest.files[0].rows += 1;
+    rejected!(corrupt, VerifyError::RowCount { file: 0, .. });
 }
 
 #[test]
 fn verify_rejects_unordered_files_and_keys() {
     let whole = loose();
     let first = whole.file_of(Family::Latest);
-    let mut damaged = whole.clone();
-    damaged.manifest.files.swap(first, first + 1);
-    damaged.files.swap(first, first + 1);
-    refused!(damaged, VerifyError::KeyOrder { .. });
-    let mut damaged = whole.clone();
-    damaged.files.swap(first, first + 1);
-    damaged.fix(first);
-    damaged.fix(first + 1);
-    let lines = &mut damaged.manifest.files;
+    let mut corrupt = whole.clone();
+    corrupt.manifest.files.swap(first, first + 1);
+    corrupt.files.swap(first, first + 1);
+    rejected!(corrupt, VerifyError::KeyOrder { .. });
+    let mut corrupt = whole.clone();
+    corrupt.files.swap(first, first + 1);
+    corrupt.fix(first);
+    corrupt.fix(first + 1);
+    let lines = &mut corrupt.manifest.files;
     (lines[first].rows, lines[first + 1].rows) = (lines[first + 1].rows, lines[first].rows);
-    refused!(damaged, VerifyError::KeyOrder { .. });
-    let mut damaged = whole.clone();
-    let last = damaged.files.len() - 1;
-    damaged.manifest.files.swap(0, last);
-    damaged.files.swap(0, last);
-    refused!(damaged, VerifyError::FileOrder { .. });
+    rejected!(corrupt, VerifyError::KeyOrder { .. });
+    let mut corrupt = whole.clone();
+    let last = corrupt.files.len() - 1;
+    corrupt.manifest.files.swap(0, last);
+    corrupt.files.swap(0, last);
+    rejected!(corrupt, VerifyError::FileOrder { .. });
     let twice = whole.change(Family::Sessions, |rows| rows.insert(0, rows[0].clone()));
-    refused!(twice, VerifyError::KeyOrder { row: 1, .. });
+    rejected!(twice, VerifyError::KeyOrder { row: 1, .. });
     let mut empty = whole.clone();
     empty.files.push(Vec::new());
     let (family, digest) = (Family::Sessions, hash::plain(&[]));
@@ -241,22 +241,22 @@ fn verify_rejects_unordered_files_and_keys() {
 #[test]
 fn verify_rejects_wrong_cluster_or_shard() {
     let whole = loose();
-    let mut damaged = whole.clone();
-    damaged.manifest.cluster = ClusterId([4; 16]);
-    let error = damaged.receive().unwrap_err();
+    let mut corrupt = whole.clone();
+    corrupt.manifest.cluster = ClusterId([4; 16]);
+    let error = corrupt.receive().unwrap_err();
     assert!(matches!(error, SnapshotError::OtherCluster { .. }), "{error}");
-    let mut damaged = whole.clone();
-    damaged.manifest.shard = OTHER;
-    refused!(damaged, VerifyError::ShardRow);
-    let mut damaged = whole.clone();
-    damaged.manifest.row.applied_index += 1;
-    refused!(damaged, VerifyError::ShardRow);
+    let mut corrupt = whole.clone();
+    corrupt.manifest.shard = OTHER;
+    rejected!(corrupt, VerifyError::ShardRow);
+    let mut corrupt = whole.clone();
+    corrupt.manifest.row.applied_index += 1;
+    rejected!(corrupt, VerifyError::ShardRow);
     let mut row = whole.manifest.row.clone();
     row.replicas.pop();
     let key = ledger_shard_core::rows::shard_row_key(SHARD);
-    let mut damaged = whole.change(Family::Vaults, |rows| *value_at(rows, &key) = row.encode());
-    damaged.manifest.row = row;
-    refused!(damaged, VerifyError::Member(7));
+    let mut corrupt = whole.change(Family::Vaults, |rows| *value_at(rows, &key) = row.encode());
+    corrupt.manifest.row = row;
+    rejected!(corrupt, VerifyError::Member(7));
 }
 
 #[test]
@@ -264,12 +264,12 @@ fn verify_rejects_foreign_rows_in_every_column_family() {
     let whole = loose();
     for family in VAULT_FAMILIES {
         for unknown_peer in [vault(9, 1), vault(10, 3), vault(99, 9)] {
-            let damaged = whole.change(family, |rows| {
+            let corrupt = whole.change(family, |rows| {
                 let (key, value) = rows[0].clone();
                 let key = [&unknown_peer.to_bytes()[..], &key[VaultRef::LEN..]].concat();
                 insert(rows, key, value);
             });
-            let error = damaged.refusal();
+            let error = corrupt.rejection();
             let is_it =
                 matches!(error, VerifyError::ForeignRows { family: found } if found == family);
             assert!(is_it, "{family:?}, {unknown_peer}: {error}");
@@ -281,8 +281,8 @@ fn verify_rejects_foreign_rows_in_every_column_family() {
         vec![9],
         vec![0, 1],
     ] {
-        let damaged = whole.change(Family::Vaults, |rows| insert(rows, key, vec![1]));
-        refused!(damaged, VerifyError::ForeignRows { family: Family::Vaults });
+        let corrupt = whole.change(Family::Vaults, |rows| insert(rows, key, vec![1]));
+        rejected!(corrupt, VerifyError::ForeignRows { family: Family::Vaults });
     }
 }
 
@@ -298,8 +298,8 @@ fn verify_checks_owned_table_against_vault_rows() {
         whole.without(Family::Vaults, &vault_row_key(VAULTS[0])),
         whole.without(Family::Vaults, &vault_row_key(VAULTS[2])),
     ];
-    for (number, damaged) in ownership.iter().enumerate() {
-        let error = damaged.refusal();
+    for (number, corrupt) in ownership.iter().enumerate() {
+        let error = corrupt.rejection();
         assert!(matches!(error, VerifyError::Ownership { .. }), "{number}: {error}");
     }
     found!(whole.change_row(|row| row.height -= 1), VaultRow);
@@ -342,7 +342,7 @@ fn verify_rejects_broken_block_chain() {
         let body = value_at(rows, &block_body_key(VAULTS[0], 60)).clone();
         insert(rows, block_body_key(VAULTS[0], 61), body);
     });
-    refused!(later, VerifyError::ForeignRows { family: Family::Blocks });
+    rejected!(later, VerifyError::ForeignRows { family: Family::Blocks });
 }
 
 #[test]
@@ -476,7 +476,7 @@ fn verify_rejects_malformed_history_and_sessions() {
 fn verify_requires_purged_vault_to_have_no_data() {
     let mut purged = loose().change_row(|row| *row = row.purged());
     for family in VAULT_FAMILIES {
-        refused!(purged, VerifyError::ForeignRows { .. });
+        rejected!(purged, VerifyError::ForeignRows { .. });
         purged = purged.change(family, |rows| {
             rows.retain(|(key, _)| !key.starts_with(&VAULTS[1].to_bytes()));
         });
@@ -487,10 +487,10 @@ fn verify_requires_purged_vault_to_have_no_data() {
             row.tree_anchor.height -= 1
         }];
     for change in not_bare {
-        refused!(purged.change_row(change), VerifyError::NotPurged(_));
+        rejected!(purged.change_row(change), VerifyError::NotPurged(_));
     }
     let with_page = purged.change_row(|row| row.tree_anchor.root_page = Some((9, 1)));
-    refused!(with_page, VerifyError::Row { .. });
+    rejected!(with_page, VerifyError::Row { .. });
     let only_deleted = purged.change_row(|row| row.status = VaultStatus::Deleted);
     found!(only_deleted, Chain);
 }

@@ -1,6 +1,6 @@
 //! Repeatedly moves vaults between shards while clients write, under kills and partitions.
 //!
-//! A normal test run makes a few moves; `cargo xtask hand-over` makes any number. `pauses` measures how long writes
+//! A normal test run makes a few moves; `cargo xtask vault-move` makes any number. `pauses` measures how long writes
 //! stall during a move, and `checks` verifies the recorded history.
 
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use ledger_client::{
     CallKind, Client, ClientError, Effect, RejectionCode, RemovalScope, Route, VaultMove, WriteAck,
     method, write_ack,
 };
-use ledger_history::record::{Answer, Call, Operation, Outcome};
+use ledger_history::record::{Reply, Call, Operation, Outcome};
 use ledger_proto::v1;
 use ledger_tests::{server_program, tool_program};
 use ledger_types::{Operation as Change, ShardId, VaultRef};
@@ -27,7 +27,7 @@ use super::checks::{Copies, check};
 use super::faults::Faults;
 use super::mixes::{Kind, Mix};
 use super::nodes::Nodes;
-use super::pauses::{HandOver, Measured, Progress};
+use super::pauses::{VaultMove, Measured, Progress};
 use super::recorder::Recorder;
 use super::report::Report;
 use super::round::{level, make_vaults};
@@ -63,7 +63,7 @@ const LIFE_S: u64 = 2;
 const COUNT_VARIABLE: &str = "LEDGER_HAND_OVERS";
 
 static MIX: Mix = Mix {
-    name: "hand-over",
+    name: "vault-move",
     kinds: &[
         (Kind::Kill, 4),
         (Kind::Restart, 1),
@@ -111,7 +111,7 @@ impl Writer {
             self.measured.write(self.number as usize, (invoked_ns, returned_ns));
             let outcome = match written {
                 Ok(ack) => {
-                    Outcome::Done { returned_ns, answer: Answer::Written { height: ack.height } }
+                    Outcome::Done { returned_ns, reply: Reply::Written { height: ack.height } }
                 }
                 // An earlier attempt committed, but its response was lost.
                 Err(ClientError::Rejected(rejection))
@@ -200,34 +200,34 @@ struct Mover {
 impl Mover {
     async fn run(self, count: usize) {
         for number in 0..count {
-            let Some(made) = self.hand_over(SHARDS[(number + 1) % SHARDS.len()]).await else {
+            let Some(made) = self.vault_move(SHARDS[(number + 1) % SHARDS.len()]).await else {
                 break;
             };
-            self.measured.hand_over(made);
+            self.measured.vault_move(made);
         }
     }
 
     /// Retries a move until it succeeds.
-    async fn hand_over(&self, shard: ShardId) -> Option<HandOver> {
+    async fn vault_move(&self, shard: ShardId) -> Option<VaultMove> {
         let (begun, before) = (Instant::now(), self.disturbances.load(Ordering::SeqCst));
         loop {
             let from_ns = self.recorder.now_ns();
             let moved = self.client.move_vaults(&self.vaults, shard, false, Some(PAUSE_MAX_MS));
-            let obstacle = match moved.await {
-                Ok(VaultMove { obstacle: None, duration_ms, .. }) => {
+            let blocker = match moved.await {
+                Ok(VaultMove { blocker: None, duration_ms, .. }) => {
                     let after = self.disturbances.load(Ordering::SeqCst);
                     let is_disturbed = before != after || before % 2 == 1;
                     let span = (from_ns, self.recorder.now_ns());
                     let recorded = Duration::from_millis(duration_ms);
-                    return Some(HandOver { span, recorded, is_disturbed });
+                    return Some(VaultMove { span, recorded, is_disturbed });
                 }
-                Ok(VaultMove { obstacle: Some(obstacle), .. }) => obstacle,
+                Ok(VaultMove { blocker: Some(blocker), .. }) => blocker,
                 Err(error) => error.to_string(),
             };
             self.recorder.count("vault moves aborted");
-            self.recorder.note(&format!("failed to move vaults to shard {shard}: {obstacle}"));
+            self.recorder.note(&format!("failed to move vaults to shard {shard}: {blocker}"));
             if begun.elapsed() > RESPONSE_MAX {
-                self.recorder.violation(format!("timed out moving the vaults: {obstacle}"));
+                self.recorder.violation(format!("timed out moving the vaults: {blocker}"));
                 return None;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -249,14 +249,14 @@ async fn disturb(
     let mut faults = faults.with_max_duration(FAULT_MAX);
     let mut next = MOVES_BETWEEN_FAULTS;
     while !moving.is_finished() {
-        if mover.measured.hand_overs() >= next {
+        if mover.measured.vault_moves() >= next {
             mover.disturbances.fetch_add(1, Ordering::SeqCst);
             faults.run(nodes, Some(ONE_FAULT)).await;
             if let Err(error) = nodes.wait_ready().await {
                 mover.recorder.violation(format!("not healed: {error}"));
             }
             mover.disturbances.fetch_add(1, Ordering::SeqCst);
-            next = mover.measured.hand_overs() + MOVES_BETWEEN_FAULTS;
+            next = mover.measured.vault_moves() + MOVES_BETWEEN_FAULTS;
         }
         progress.show(&mover.measured, faults.counts.values().sum());
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -280,8 +280,8 @@ fn audit(nodes: &Nodes, recorder: &Recorder, vault: VaultRef) {
     let report: Value = serde_json::from_slice(&audited.stdout).unwrap_or_default();
     let has_none = report["findings"].as_array().is_some_and(Vec::is_empty);
     if !audited.status.success() || !has_none {
-        let said = String::from_utf8_lossy(&audited.stderr);
-        recorder.violation(format!("the audit of {vault}: {}, {said}, {report:#}", audited.status));
+        let output = String::from_utf8_lossy(&audited.stderr);
+        recorder.violation(format!("the audit of {vault}: {}, {output}, {report:#}", audited.status));
     }
 }
 
@@ -329,7 +329,7 @@ async fn check_round(
 async fn round(nodes: &mut Nodes, progress: &mut Progress, count: usize, seed: u64) {
     let (recorder, measured) = (Arc::new(Recorder::new()), Arc::new(Measured::default()));
     let addresses = nodes.addresses();
-    let client = sdk_client(&addresses, "hand-over").with_deadline(RESPONSE_MAX);
+    let client = sdk_client(&addresses, "vault-move").with_deadline(RESPONSE_MAX);
     let vaults = make_vaults(&client, seed, VAULTS).await;
     let mover = Mover {
         client: client.clone(),
@@ -340,7 +340,7 @@ async fn round(nodes: &mut Nodes, progress: &mut Progress, count: usize, seed: u
     };
     for &vault in &vaults {
         let mover = Mover { vaults: vec![vault], ..mover.clone() };
-        mover.hand_over(SHARDS[0]).await.expect("it can move without faults");
+        mover.vault_move(SHARDS[0]).await.expect("it can move without faults");
     }
     let load = Load::new(recorder.clone(), vaults.clone(), addresses);
     let folder = nodes.folder().to_owned();
@@ -361,10 +361,10 @@ async fn round(nodes: &mut Nodes, progress: &mut Progress, count: usize, seed: u
     progress.add(&measured, faults.values().sum());
     let checks = check_round(nodes, &recorder, &vaults, witnesses).await;
     // A failure of this move is recorded as a violation.
-    mover.hand_over(RESTING_SHARD).await;
+    mover.vault_move(RESTING_SHARD).await;
     let report = Report::of(&recorder, MIX.name, seed, time);
     must_be_clean(&Report { faults, checks, ..report }, nodes);
-    assert_eq!(measured.hand_overs(), count);
+    assert_eq!(measured.vault_moves(), count);
     assert!(has_removed(&recorder), "the cluster issued no expiry transaction");
 }
 
@@ -380,7 +380,7 @@ fn rounds(count: usize) -> Vec<usize> {
     (0..rounds).map(|round| until(round + 1) - until(round)).collect()
 }
 
-async fn hand_over(count: usize, mut seed: u64) {
+async fn vault_move(count: usize, mut seed: u64) {
     let mut nodes = Nodes::start(server_program(), false, false).await;
     let mut progress = Progress::begin(count);
     for moves in rounds(count) {
@@ -392,15 +392,15 @@ async fn hand_over(count: usize, mut seed: u64) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make test-all"]
 async fn vaults_change_hands_under_kills_and_partitions_and_clients_notice_a_pause() {
-    hand_over(TEST_COUNT, seed()).await;
+    vault_move(TEST_COUNT, seed()).await;
 }
 
 /// Reads the number of moves from the environment.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "hands vaults over as often as `cargo xtask hand-over` asks for"]
+#[ignore = "hands vaults over as often as `cargo xtask vault-move` asks for"]
 async fn soak() {
-    let count = std::env::var(COUNT_VARIABLE).expect("cargo xtask hand-over sets it");
-    hand_over(count.parse().expect("the count is a number"), seed()).await;
+    let count = std::env::var(COUNT_VARIABLE).expect("cargo xtask vault-move sets it");
+    vault_move(count.parse().expect("the count is a number"), seed()).await;
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ impl World {
         let entities = StoredEntities(&self.nodes[place].disk);
         let transit = relocation.transit;
         match relocation.next_step(&entities).ok()? {
-            RelocationStep::HandOver(begin) => {
+            RelocationStep::VaultMove(begin) => {
                 let is_ready = self.are_ready(begin.source, begin.target);
                 is_ready.then_some(SystemCommand::BeginVaultMove(begin))
             }
@@ -67,8 +67,8 @@ impl World {
             Family::Vaults => split_vault_row_key(key),
             _ => VaultRef::from_prefix(key),
         };
-        let Some(vault) = vault.filter(|_| self.hand_overs.is_on) else { return false };
-        let (disk, owner) = (&self.nodes[place].disk, self.hand_overs.owner(vault));
+        let Some(vault) = vault.filter(|_| self.vault_moves.is_on) else { return false };
+        let (disk, owner) = (&self.nodes[place].disk, self.vault_moves.owner(vault));
         let row = query::stored_row(disk, vault);
         row.is_ok_and(|row| row.is_released && row.owner_epoch < owner.1)
             && !boot::shards(disk).contains(&owner.0)
@@ -77,7 +77,7 @@ impl World {
     /// Creates, moves and removes transit shards (temporary shards that carry vaults to other nodes) to match the
     /// metadata.
     pub(super) fn place_transits(&mut self) {
-        for relocation in self.hand_overs.directory.relocations.clone() {
+        for relocation in self.vault_moves.directory.relocations.clone() {
             self.remove_learners([relocation.source, relocation.target]);
             let number = self.plans.iter().position(|plan| plan.shard == relocation.transit);
             match number {
@@ -111,7 +111,7 @@ impl World {
     fn place_transit(&mut self, number: usize, relocation: &RelocationEntity) {
         let transit = relocation.transit;
         let has_vault = |shard: ShardId| {
-            relocation.vaults.iter().any(|one| self.hand_overs.owner(*one).0 == shard)
+            relocation.vaults.iter().any(|one| self.vault_moves.owner(*one).0 == shard)
         };
         let neighbor = match has_vault(relocation.source) {
             true => relocation.source,
@@ -123,10 +123,10 @@ impl World {
         let are_whole = self.is_whole(plan) && self.is_whole(beside) && beside.learner.is_none();
         // A node that fails because of corruption cannot be replaced during any shard's membership change.
         let mut places = 0..self.nodes.len();
-        let is_sound = places.all(|place| !self.nodes[place].is_lost && !self.is_doomed(place));
+        let is_intact = places.all(|place| !self.nodes[place].is_lost && !self.is_doomed(place));
         // A replica that is removed before it has adopted the vaults would leave their rows behind.
         let has_taken = neighbor == relocation.source || self.has_adopted(plan, relocation);
-        if !is_beside && are_whole && is_sound && has_taken {
+        if !is_beside && are_whole && is_intact && has_taken {
             let places: Vec<usize> = beside.members.keys().copied().collect();
             self.order_places(number, &places);
         }
@@ -144,7 +144,7 @@ impl World {
     /// Writes the tombstones of a transit shard that `_system` has removed.
     fn remove_transit(&mut self) {
         let first = ShardId(self.swarm.shards.len() as u64);
-        let relocations = &self.hand_overs.directory.relocations;
+        let relocations = &self.vault_moves.directory.relocations;
         let is_over = |plan: &ShardPlan| {
             plan.shard >= first
                 && relocations.iter().all(|one| one.transit != plan.shard)

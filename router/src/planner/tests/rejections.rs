@@ -16,7 +16,7 @@ fn drain(nodes: &[u64]) -> PlanRequest {
     PlanRequest::Drain(nodes.iter().copied().map(NodeId).collect())
 }
 
-fn refusal(cluster: &Cluster, request: &PlanRequest) -> PlanBlocker {
+fn rejection(cluster: &Cluster, request: &PlanRequest) -> PlanBlocker {
     dry_run(&cluster.view(), request).expect_err("the request is rejected")
 }
 
@@ -24,12 +24,12 @@ fn refusal(cluster: &Cluster, request: &PlanRequest) -> PlanBlocker {
 fn drain_is_rejected_if_too_few_nodes_remain() {
     let mut cluster = cluster(4);
     let too_few = |left| PlanBlocker::TooFewNodes { left, factor: 3 };
-    assert_eq!(refusal(&cluster, &drain(&[1, 2])), too_few(2), "they are checked together");
+    assert_eq!(rejection(&cluster, &drain(&[1, 2])), too_few(2), "they are checked together");
     assert!(dry_run(&cluster.view(), &drain(&[1])).is_ok());
-    assert_eq!(refusal(&cluster, &drain(&[1, 2, 3, 4])), PlanBlocker::LastNode);
-    assert_eq!(refusal(&cluster, &drain(&[9])), PlanBlocker::UnknownNode { node: NodeId(9) });
+    assert_eq!(rejection(&cluster, &drain(&[1, 2, 3, 4])), PlanBlocker::LastNode);
+    assert_eq!(rejection(&cluster, &drain(&[9])), PlanBlocker::UnknownNode { node: NodeId(9) });
     cluster.set_state(4, NodeState::Removed);
-    assert_eq!(refusal(&cluster, &drain(&[4])), PlanBlocker::NodeRemoved { node: NodeId(4) });
+    assert_eq!(rejection(&cluster, &drain(&[4])), PlanBlocker::NodeRemoved { node: NodeId(4) });
 }
 
 #[test]
@@ -38,20 +38,20 @@ fn drain_is_rejected_without_quorum_or_target_node() {
     cluster.down.extend([NodeId(2), NodeId(3)]);
     cluster.wait(30);
     let no_majority = PlanBlocker::NoMajority { shard: ShardId(0), alive: 1, voters: 3 };
-    assert_eq!(refusal(&cluster, &drain(&[1])), no_majority);
+    assert_eq!(rejection(&cluster, &drain(&[1])), no_majority);
     cluster.down = BTreeSet::from([NodeId(2)]);
     cluster.wait(30);
     // Node 3 alone could not sign for the replacement of node 1.
-    assert_eq!(refusal(&cluster, &drain(&[1])), no_majority);
+    assert_eq!(rejection(&cluster, &drain(&[1])), no_majority);
     cluster.down = BTreeSet::from([NodeId(4), NodeId(5)]);
     cluster.wait(700);
     let no_eligible_node =
         |nodes, full| PlanBlocker::NoEligibleNode { shard: ShardId(0), nodes, full };
-    assert_eq!(refusal(&cluster, &drain(&[1])), no_eligible_node(2, 0));
+    assert_eq!(rejection(&cluster, &drain(&[1])), no_eligible_node(2, 0));
     cluster.down.clear();
     cluster.disk_bytes = 1 << 20;
     cluster.wait(700);
-    assert_eq!(refusal(&cluster, &drain(&[1])), no_eligible_node(4, 2));
+    assert_eq!(rejection(&cluster, &drain(&[1])), no_eligible_node(4, 2));
 }
 
 #[test]
@@ -59,14 +59,14 @@ fn replication_factor_must_be_odd_and_have_enough_nodes() {
     let mut cluster = cluster(4);
     let factor = PlanRequest::ReplicationFactor;
     let bad = |factor| PlanBlocker::BadFactor { factor, max: 7 };
-    assert_eq!(refusal(&cluster, &factor(2)), bad(2));
-    assert_eq!(refusal(&cluster, &factor(9)), bad(9));
-    assert_eq!(refusal(&cluster, &factor(5)), PlanBlocker::TooFewNodes { left: 4, factor: 5 });
+    assert_eq!(rejection(&cluster, &factor(2)), bad(2));
+    assert_eq!(rejection(&cluster, &factor(9)), bad(9));
+    assert_eq!(rejection(&cluster, &factor(5)), PlanBlocker::TooFewNodes { left: 4, factor: 5 });
     let run = dry_run(&cluster.view(), &factor(1)).expect("it is granted");
     assert_eq!(run.changes.len(), 3, "all data shards");
     cluster.settings.threshold = Threshold::Fixed(3);
     let fixed = PlanBlocker::FixedThreshold { shard: ShardId(1), voters: 1, threshold: 3 };
-    assert_eq!(refusal(&cluster, &factor(1)), fixed);
+    assert_eq!(rejection(&cluster, &factor(1)), fixed);
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn drain_is_rejected_while_change_is_stalled() {
     cluster.down.insert(NodeId(4));
     cluster.wait(60);
     let changing = PlanBlocker::ShardChanging { shard: ShardId(1) };
-    assert_eq!(refusal(&cluster, &drain(&[1])), changing);
+    assert_eq!(rejection(&cluster, &drain(&[1])), changing);
 }
 
 #[test]
@@ -102,5 +102,5 @@ fn drain_is_rejected_if_too_few_signers_remain() {
     cluster.settings.replication_factor = 1;
     cluster.settings.threshold = Threshold::Fixed(3);
     let fixed = PlanBlocker::FixedThreshold { shard: ShardId(0), voters: 2, threshold: 3 };
-    assert_eq!(refusal(&cluster, &drain(&[1, 2, 3])), fixed);
+    assert_eq!(rejection(&cluster, &drain(&[1, 2, 3])), fixed);
 }
