@@ -6,10 +6,10 @@ mod status;
 
 use std::time::Duration;
 
+use ledger_meta::planner::PlanBlocker;
 use ledger_proto::convert::ConvertError;
 use ledger_proto::convert::ids::CLIENT_SECRET;
 use ledger_router::Target;
-use ledger_router::planner::PlanBlocker;
 use ledger_types::access::{AccessScope, Permission, Role};
 use ledger_types::limits::{
     CLIENT_ID_BYTES_MAX, KEY_BYTES_MAX, NAME_BYTES_MAX, PAGE_ITEMS_MAX, PAGE_TOKEN_BYTES_MAX,

@@ -12,7 +12,7 @@ mod services;
 pub(crate) mod state;
 
 pub use disks::{DiskReport, PeerDisks};
-pub use ledger_proof::genesis::{InitialMember, GenesisPromise};
+pub use ledger_proof::genesis::{GenesisPromise, InitialMember};
 pub use metrics::{PeerMetrics, PeerMetricsReading};
 pub use peer_registry::PeerRegistry;
 pub use record::{NodeRows, StateError};

@@ -11,7 +11,7 @@ use ledger_proto::convert::ids;
 use ledger_proto::v1;
 use ledger_proto::v1::read_service_client::ReadServiceClient;
 use ledger_types::VaultRef;
-use ledger_types::limits::{RESPONSE_BYTES_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX};
+use ledger_types::limits::{PAGE_BYTES_MAX, PAGE_ITEMS_MAX, RESPONSE_BYTES_MAX};
 use thiserror::Error;
 use tonic::metadata::MetadataValue;
 use tonic::service::Interceptor;

@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::python::{crafted_files, corrupt_files, honest_files};
+use crate::python::{corrupt_files, crafted_files, honest_files};
 use crate::support::chain::{Cluster, bundle};
 use crate::support::{VAULT, start};
 use ledger_client::{SavedProof, write_bundle};

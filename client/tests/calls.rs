@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use crate::support::{VAULT, config, connect, rejection, rejected, set, start, written};
+use crate::support::{VAULT, config, connect, rejected, rejection, set, start, written};
 use ledger_client::{Client, ClientError, ListOptions, Reason, RejectionCode};
 use ledger_proof::{BlockHeader, EntryPosition};
 use ledger_proto::convert::block;
@@ -61,7 +61,10 @@ async fn leader_hint_cycle_backs_off() {
     assert!(matches!(error, ClientError::DeadlineExceeded { outcome_unknown: false, .. }));
     assert_eq!(error.reason(), Some(&Reason::NotLeader));
     let requested = first.writes.count() + second.writes.count();
-    assert!((4..100).contains(&requested), "{requested} requests in 300 ms with waits of 5 to 20 ms");
+    assert!(
+        (4..100).contains(&requested),
+        "{requested} requests in 300 ms with waits of 5 to 20 ms"
+    );
 }
 
 #[tokio::test]

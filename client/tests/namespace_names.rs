@@ -41,9 +41,9 @@ impl Scene {
     /// The error from resolving `acme` if the node responds with this proof.
     async fn rejection_of(&self, proof: &VerifiedRead) -> String {
         let package = proof.encode();
-        self.node.verified.reply(move |_, _| {
-            Ok(v1::VerifiedGetResponse { package: package.clone(), height: 0 })
-        });
+        self.node
+            .verified
+            .reply(move |_, _| Ok(v1::VerifiedGetResponse { package: package.clone(), height: 0 }));
         let error = self.client.verified_namespace_id("acme").await.unwrap_err();
         assert!(error.is_verification_failure(), "{error}");
         error.to_string()

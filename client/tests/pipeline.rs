@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::support::{
-    Node, VAULT, config, connect, rejection, rejected, set, start, streamed, streamed_rejection,
+    Node, VAULT, config, connect, rejected, rejection, set, start, streamed, streamed_rejection,
     written,
 };
 use ledger_client::{Client, ClientError, PipelineOptions, RejectionCode};

@@ -3,7 +3,7 @@
 //! It is the test oracle for the real checker on tiny histories, so it shares no code with it and is deliberately not
 //! optimized.
 
-use crate::record::{Reply, Call, Operation, Outcome};
+use crate::record::{Call, Operation, Outcome, Reply};
 
 /// Maximum number of operations: the cost is 8! orders times the subsets of unknown operations.
 pub const OPERATIONS_MAX: usize = 8;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use ledger_types::VaultRef;
 use thiserror::Error;
 
-use crate::record::{Reply, Call, Operation, Outcome};
+use crate::record::{Call, Operation, Outcome, Reply};
 
 /// One write in a vault's chain.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -170,8 +170,7 @@ fn check_deletes(operations: &[&Operation], chain: &[ChainWrite]) -> Vec<ChainFi
 fn check_time(operations: &[&Operation]) -> Vec<ChainFinding> {
     let mut over: Vec<(u64, u64, &Operation)> = Vec::new();
     for &operation in operations {
-        if let Outcome::Done { returned_ns, reply: Reply::Written { height } } = operation.outcome
-        {
+        if let Outcome::Done { returned_ns, reply: Reply::Written { height } } = operation.outcome {
             over.push((returned_ns, height, operation));
         }
     }

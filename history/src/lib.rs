@@ -18,5 +18,5 @@ pub mod watched;
 pub use agreement::{Agreement, Fork};
 pub use exactly_once::{ChainFinding, ChainWrite, exactly_once};
 pub use linearizable::{KeyFinding, Window, linearizable};
-pub use record::{Reply, Call, Operation, Outcome, SeenBlock};
+pub use record::{Call, Operation, Outcome, Reply, SeenBlock};
 pub use watched::{Watch, WatchFinding, watched};

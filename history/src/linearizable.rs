@@ -19,7 +19,7 @@ use std::fmt;
 use ledger_types::VaultRef;
 use thiserror::Error;
 
-use crate::record::{Reply, Call, Operation, Outcome};
+use crate::record::{Call, Operation, Outcome, Reply};
 use search::{Budget, SearchOutcome, Step};
 
 /// Default budget. Enough for tens of thousands of operations by ten clients, with hundreds per key. Exhausting it

@@ -106,7 +106,8 @@ impl GenesisPromise {
 
     /// The node ID of the initial member with this store; `None` if there is none.
     pub fn node_of(&self, store: StoreId) -> Option<NodeId> {
-        let place = self.initial_members.iter().position(|initial_member| initial_member.store == store)?;
+        let place =
+            self.initial_members.iter().position(|initial_member| initial_member.store == store)?;
         Some(NodeId(place as u64 + 1))
     }
 
@@ -251,7 +252,9 @@ mod tests {
 
     #[test]
     fn genesis_requires_distinct_sorted_members() {
-        let make = |initial_members| GenesisPromise::new(ClusterId([1; 16]), "d".to_owned(), 1, initial_members);
+        let make = |initial_members| {
+            GenesisPromise::new(ClusterId([1; 16]), "d".to_owned(), 1, initial_members)
+        };
         assert!(make(vec![]).is_err());
         assert!(make(vec![initial_member("b", 1), initial_member("a", 2)]).is_err());
         assert!(make(vec![initial_member("a", 1), initial_member("a", 2)]).is_err());
@@ -260,7 +263,10 @@ mod tests {
         bad.address = "a b".to_owned();
         assert!(make(vec![bad]).is_err());
         let domain = "D".to_owned();
-        assert!(GenesisPromise::new(ClusterId([1; 16]), domain, 1, vec![initial_member("a", 1)]).is_err());
+        assert!(
+            GenesisPromise::new(ClusterId([1; 16]), domain, 1, vec![initial_member("a", 1)])
+                .is_err()
+        );
         let genesis = make(vec![initial_member("a", 9), initial_member("b", 3)]).expect("valid");
         assert_eq!(genesis.node_of(StoreId([3; 16])), Some(NodeId(2)));
         assert_eq!(genesis.node_of(StoreId([4; 16])), None);

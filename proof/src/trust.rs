@@ -502,8 +502,7 @@ mod tests {
 
         fn keep(&self, note: &SignedNote, known: &[KnownSigner], valid: &[Cosignature]) {
             let probe = format!("{note:?} {known:?}");
-            let before =
-                self.kept.lock().expect("no holder panics").insert(probe, valid.to_vec());
+            let before = self.kept.lock().expect("no holder panics").insert(probe, valid.to_vec());
             assert_eq!(before, None, "a cached note is not verified again");
         }
     }

@@ -472,7 +472,12 @@ fn key_proof() {
         let name = format!("{key:?}");
         vectors.push(vector(&name, key.as_bytes(), &proof, expect));
         for (corruption, corrupt) in corrupt_proofs(&proof) {
-            vectors.push(vector(&format!("{name}: {corruption}"), key.as_bytes(), &corrupt, "refused"));
+            vectors.push(vector(
+                &format!("{name}: {corruption}"),
+                key.as_bytes(),
+                &corrupt,
+                "refused",
+            ));
         }
         let bit = proof.path.last().unwrap().0;
         let elsewhere = keys
@@ -579,7 +584,13 @@ fn list_proof() {
     let (pages, expect) =
         (vault.list(&UNKNOWN_KIND[..1], 1000), json!([hex::encode(UNKNOWN_KIND)]));
     let (root, requested) = (vault.tree.root(), (&UNKNOWN_KIND[..1], NOW));
-    vectors.push(list_vector("keys of an unknown kind", &root, requested, &encoded(&pages), expect));
+    vectors.push(list_vector(
+        "keys of an unknown kind",
+        &root,
+        requested,
+        &encoded(&pages),
+        expect,
+    ));
     golden("list_proof", vectors, |vector| {
         let pages = items(&vector["pages"]).iter().map(|page| ListProof::decode(&unhex(page)));
         let Ok(pages) = pages.collect::<Result<Vec<_>, _>>() else { return json!("refused") };

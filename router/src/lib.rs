@@ -1,4 +1,4 @@
-//! Request routing and replica placement: the metadata cache, leader hints, access control and the placement planner.
+//! Request routing: the metadata cache, leader hints and access control.
 //!
 //! The crate does no I/O and never waits. Its metadata may be stale, so safety never depends on a route: shards check
 //! vault ownership when a command is proposed and applied. Authorization does rely on the cache alone, so a revoked
@@ -7,10 +7,7 @@
 mod access;
 mod directory;
 mod hints;
-pub mod members;
 pub mod placement;
-pub mod planner;
-pub mod readiness;
 mod route;
 #[cfg(test)]
 mod script;

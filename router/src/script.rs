@@ -90,7 +90,10 @@ fn node(id: NodeId, address: &str) -> EntityChange {
 
 fn shard(id: ShardId, nodes: &[&str]) -> EntityChange {
     let replicas = nodes.iter().map(|node| {
-        ShardReplica::bootstrapping(NodeId(number(node)), ReplicaId(1000 + id.0 * 10 + number(node)))
+        ShardReplica::bootstrapping(
+            NodeId(number(node)),
+            ReplicaId(1000 + id.0 * 10 + number(node)),
+        )
     });
     put(shard_key(id), &ShardEntity { id, epoch: 1, replicas: replicas.collect() })
 }

@@ -290,7 +290,8 @@ mod tests {
                 let replied = outcome.map(|applied| (applied.shard.0, applied.index));
                 sender.send(((shard, index, position), replied)).unwrap();
             });
-            let waiting = Waiter::new(completion, Rejection::OutcomeUnknown, gauge.take(1).unwrap());
+            let waiting =
+                Waiter::new(completion, Rejection::OutcomeUnknown, gauge.take(1).unwrap());
             WaitingCommand { shard: ShardId(shard), index, position, waiting }
         };
         let committed = |shard, indexes: &[u64]| {

@@ -88,12 +88,6 @@ pub use ledger_shard_core::command::release_vault::ReleaseVault;
 pub use ledger_shard_core::command::restore_blocks::RestoreBlocks;
 pub use ledger_shard_core::command::seal_vault::SealVault;
 pub use ledger_shard_core::command::set_retention::SetRetention;
-pub use ledger_shard_core::command::system::{
-    self, ActivateVault, BootstrapCluster, CreateNamespace, CreateNamespaceAs, CreateShards,
-    CreateVault, DeleteNamespace, DeleteVault, FIRST_OWNER_EPOCH, FinishDeleteVault, InitialMember,
-    RaiseFeatureLevel, RegisterNode, RenameNamespace, RestoreVault, SystemCommand, SystemRejection,
-    SystemResult,
-};
 pub use ledger_shard_core::command::{CommittedWrite, WriteCommand, WriteResult};
 pub use ledger_shard_core::command::{RestoreProgress, RestoreRejection};
 pub use ledger_shard_core::destruction::ReleasedVault;

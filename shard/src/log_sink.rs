@@ -279,7 +279,9 @@ fn fetch(store: &Store, wanted: FetchLog) -> Result<Vec<LogEntry>, StoreError> {
         bytes += value.len() as u64;
         match decode_raft_entry(next, value) {
             Ok(entry) => entries.push(entry),
-            Err(error) => corruption = Some(format!("shard {}, entry {next}: {error}", wanted.shard)),
+            Err(error) => {
+                corruption = Some(format!("shard {}, entry {next}: {error}", wanted.shard))
+            }
         }
         corruption.is_none()
     })?;

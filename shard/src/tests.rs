@@ -1,8 +1,8 @@
 //! Complete nodes on real databases, three in one process, connected by queues instead of sockets.
 
 mod alone;
-mod crash;
 pub(crate) mod corruption;
+mod crash;
 mod dying;
 mod lazy;
 mod removal;
@@ -314,9 +314,12 @@ fn is_done(outcome: &ProposeOutcome) -> bool {
         Ok(AppliedCommand { result: CommandResult::Write(WriteResult::Committed(_)), .. }) => true,
         Ok(AppliedCommand { result: CommandResult::VaultCreated { .. }, .. }) => true,
         Ok(AppliedCommand { result: CommandResult::Restored(Ok(_)), .. }) => true,
-        Err(Rejection::NotLeader(_) | Rejection::OutcomeUnknown | Rejection::Expired | Rejection::Busy) => {
-            false
-        }
+        Err(
+            Rejection::NotLeader(_)
+            | Rejection::OutcomeUnknown
+            | Rejection::Expired
+            | Rejection::Busy,
+        ) => false,
         other => panic!("unexpected outcome {other:?}"),
     }
 }

@@ -91,7 +91,9 @@ impl World {
                 let Err(fault) = self.apply_entries(place, one, &theirs) else { continue };
                 // Compared as text, because `_system` commands wrap the error in their own. An adopted vault may also
                 // be missing or older after a corrupt state was replaced on this node.
-                if fault.to_string() != CORRUPTION.to_string() && !self.may_lack_vault(place, &one[0]) {
+                if fault.to_string() != CORRUPTION.to_string()
+                    && !self.may_lack_vault(place, &one[0])
+                {
                     return self.fail("apply", format!("node {place}: {fault}"));
                 }
                 let process = self.nodes[place].process.as_mut().expect("it applies");

@@ -48,7 +48,13 @@ pub(crate) struct MessageForger {
 impl MessageForger {
     pub(crate) fn new(seed: u64) -> MessageForger {
         let chance = Chance::new(seed, Purpose::Hostile);
-        MessageForger { chance, noise: 0, is_plain: false, received: VecDeque::new(), is_honest: true }
+        MessageForger {
+            chance,
+            noise: 0,
+            is_plain: false,
+            received: VecDeque::new(),
+            is_honest: true,
+        }
     }
 
     /// Starts flipping bits in `per_million` of every million messages.

@@ -18,7 +18,6 @@ mod disk;
 mod faults;
 mod finale;
 mod fingerprint;
-mod vault_move;
 mod host;
 mod hostile;
 mod installation;
@@ -41,6 +40,7 @@ mod snapshots;
 mod stages;
 mod swarm;
 mod times;
+mod vault_move;
 mod workload;
 mod world;
 

@@ -4,10 +4,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use ledger_meta::commands::FIRST_OWNER_EPOCH;
 use ledger_proof::EntryPosition;
 use ledger_shard_core::apply::genesis_rows;
 use ledger_shard_core::boot::first_rows;
-use ledger_shard_core::command::system::FIRST_OWNER_EPOCH;
 use ledger_shard_core::effects::{Input, MemberChange, Replica, ReplicaBoot, ReplicaStatus, Role};
 use ledger_types::{NodeId, ReplicaId, ShardId, VaultRef};
 

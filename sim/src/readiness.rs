@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ledger_meta::readiness::{ReadinessView, ReplicaProgress, ReplicaWatch};
 use ledger_proof::system_entity::{NodeEntity, NodeState, ReplicaRole, ShardEntity, ShardReplica};
-use ledger_router::readiness::{ReadinessView, ReplicaProgress, ReplicaWatch};
 use ledger_types::{NodeId, ReplicaId, ShardId, StoreId};
 
 use crate::boot;

@@ -6,16 +6,16 @@
 
 use std::collections::BTreeMap;
 
+use ledger_meta::commands::{
+    ChangeReplicas, EntityView, FIRST_BUNDLE, FinishChange, SystemCommand, SystemResult, plan,
+};
+use ledger_meta::members::{Progress, ShardView, Step, next_step};
 use ledger_proof::ReadFault;
 use ledger_proof::system_entity::{
     CLUSTER_KEY, ClusterEntity, NodeState, SequenceEntity, ShardEntity, SystemEntity, bundle_key,
     node_key, sequence_key, shard_key,
 };
 use ledger_proof::trust::{Threshold, TrustBundle};
-use ledger_router::members::{Progress, ShardView, Step, next_step};
-use ledger_shard_core::command::system::{
-    ChangeReplicas, EntityView, FIRST_BUNDLE, FinishChange, SystemCommand, SystemResult, plan,
-};
 use ledger_shard_core::effects::{Input, MemberChange, Replica, ReplicaStatus};
 use ledger_shard_core::entry::FEATURE_LEVEL;
 use ledger_types::{ClusterId, NodeId, Operation, ReplicaId, ShardId};

@@ -2,13 +2,13 @@
 //!
 //! They are ordinary log commands, and are retried until each is applied.
 
-use ledger_proof::Threshold;
-use ledger_shard_core::command::CommandKind;
-use ledger_shard_core::command::init_vault::InitVault;
-use ledger_shard_core::command::system::{
+use ledger_meta::commands::{
     ActivateVault, BootstrapCluster, CreateNamespace, CreateShards, CreateSibling, CreateVault,
     InitialMember, Retention, SystemCommand,
 };
+use ledger_proof::Threshold;
+use ledger_shard_core::command::CommandKind;
+use ledger_shard_core::command::init_vault::InitVault;
 use ledger_shard_core::effects::Input;
 use ledger_shard_core::entry::Command;
 use ledger_types::{ClusterId, NamespaceId, ShardId, StoreId, VaultId, VaultRef};

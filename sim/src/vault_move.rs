@@ -10,10 +10,10 @@ mod relocations;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ledger_meta::commands::vault_move::VaultMoveEntity;
+use ledger_meta::commands::{BeginRelocation, BeginVaultMove, SystemCommand};
 use ledger_shard_core::command::CommandKind;
 use ledger_shard_core::command::release_vault::ReleaseVault;
-use ledger_shard_core::command::system::vault_move::VaultMoveEntity;
-use ledger_shard_core::command::system::{BeginRelocation, BeginVaultMove, SystemCommand};
 use ledger_shard_core::effects::{CommittedEntries, Input};
 use ledger_shard_core::entry::{Command, EntryData, LogEntry};
 use ledger_shard_core::query;

@@ -7,13 +7,13 @@ mod tracked_request;
 
 use std::collections::BTreeMap;
 
+use ledger_meta::commands::{CreateNamespace, FIRST_OWNER_EPOCH, SystemCommand};
 use ledger_proof::{Checkpoint, NodeKey, Origin, SignedNote};
 use ledger_shard_core::apply::CommandResult;
 use ledger_shard_core::command::CommandKind;
 use ledger_shard_core::command::purge_vault::PurgeVault;
 use ledger_shard_core::command::record_checkpoint::RecordCheckpoint;
 use ledger_shard_core::command::seal_vault::SealVault;
-use ledger_shard_core::command::system::{CreateNamespace, FIRST_OWNER_EPOCH, SystemCommand};
 use ledger_shard_core::command::{WriteCommand, WriteResult};
 use ledger_shard_core::effects::{Input, ReadResponse, Rejection, Token};
 use ledger_shard_core::entry::Command;
@@ -376,7 +376,8 @@ impl World {
         let row = query::stored_row(disk, vault);
         let is_purged = row.as_ref().is_ok_and(|row| row.status == VaultStatus::Purged);
         let tip = row.map_or(0, |row| row.log_size);
-        let size = if requests_beyond(id) { UNREACHABLE_LOG_SIZE } else { 1 + id as u64 % tip.max(1) };
+        let size =
+            if requests_beyond(id) { UNREACHABLE_LOG_SIZE } else { 1 + id as u64 % tip.max(1) };
         // A purged vault has no log to sign; any checkpoint of it must be rejected.
         let root = match requests_beyond(id) || is_purged {
             true => Digest::ZERO,
@@ -552,9 +553,11 @@ impl World {
         }
         let disk = &self.nodes[place].disk;
         let is_owned = |row: VaultRow| {
-            !row.is_released && (row.owner, row.owner_epoch) == (requested.shard, requested.owner_epoch)
+            !row.is_released
+                && (row.owner, row.owner_epoch) == (requested.shard, requested.owner_epoch)
         };
-        if self.vault_moves.is_on() && !query::stored_row(disk, requested.vault).is_ok_and(is_owned) {
+        if self.vault_moves.is_on() && !query::stored_row(disk, requested.vault).is_ok_and(is_owned)
+        {
             return self.again(id, None);
         }
         match query::entity(disk, requested.vault, &requested.key, None, 0) {

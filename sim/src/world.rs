@@ -15,7 +15,6 @@ use crate::clock::Micros;
 use crate::destruction::RemovedReplicas;
 use crate::faults::Repair;
 use crate::fingerprint::{self, Fingerprint};
-use crate::vault_move::VaultMoves;
 use crate::hostile::MessageForger;
 use crate::invariants::Checker;
 use crate::members::ShardPlan;
@@ -26,6 +25,7 @@ use crate::report::{Counts, Violation};
 use crate::resize::Resize;
 use crate::setup::{self, Step};
 use crate::swarm::Swarm;
+use crate::vault_move::VaultMoves;
 use crate::workload::{Clients, DueAttempt};
 
 /// Messages and requests queued for a paused node; further ones are lost.

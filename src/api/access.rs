@@ -5,13 +5,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ledger_meta::commands::SystemCommand;
+use ledger_meta::commands::{RemoveGrant, SetAccessMode, SetGrant};
 use ledger_proof::system_entity::GrantEntity;
 use ledger_proto::convert::ids;
 use ledger_proto::v1::access_service_server::AccessService;
 use ledger_proto::{method, v1};
 use ledger_router::Identity;
-use ledger_shard::SystemCommand;
-use ledger_shard::system::{RemoveGrant, SetAccessMode, SetGrant};
 use ledger_types::VaultRef;
 use ledger_types::access::{AccessScope, Permission, Role};
 use tonic::{Request, Response, Status};

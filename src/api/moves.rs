@@ -7,14 +7,14 @@ mod relocation;
 
 use std::time::Duration;
 
+use ledger_meta::commands::vault_move::VAULTS_PER_MOVE_MAX;
+use ledger_meta::commands::{BeginVaultMove, CloseShard, CreateSibling};
+use ledger_meta::commands::{SystemCommand, SystemRejection, SystemResult};
+use ledger_meta::planner::PlanBlocker;
 use ledger_proto::convert::ids;
 use ledger_proto::v1::vault_move_service_server::VaultMoveService;
 use ledger_proto::{method, v1};
 use ledger_router::VaultLookup;
-use ledger_router::planner::PlanBlocker;
-use ledger_shard::system::vault_move::VAULTS_PER_MOVE_MAX;
-use ledger_shard::system::{BeginVaultMove, CloseShard, CreateSibling};
-use ledger_shard::{SystemCommand, SystemRejection, SystemResult};
 use ledger_types::{OwnerEpoch, ShardId, VaultRef};
 use tonic::{Request, Response, Status};
 

@@ -8,14 +8,14 @@ mod recovery;
 
 use std::collections::BTreeSet;
 
+use ledger_meta::commands::{CreateShards, SystemCommand, SystemResult};
+use ledger_meta::commands::{
+    NodeIntent, SHARDS_PER_COMMAND_MAX, SetNodeState, SetReplicationFactor,
+};
+use ledger_meta::planner::PlanRequest;
 use ledger_proof::system_entity::{NodeEntity, NodeState};
 use ledger_proto::v1::operator_service_server::OperatorService;
 use ledger_proto::{method, v1};
-use ledger_router::planner::PlanRequest;
-use ledger_shard::system::{
-    NodeIntent, SHARDS_PER_COMMAND_MAX, SetNodeState, SetReplicationFactor,
-};
-use ledger_shard::{CreateShards, SystemCommand, SystemResult};
 use ledger_types::limits::CLUSTER_NODES_MAX;
 use ledger_types::{NodeId, ShardId, VaultRef};
 use tonic::{Request, Response, Status};

@@ -24,7 +24,7 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 
 use crate::membership::proof::{Purpose, Statement};
-use crate::membership::{InitialMember, GenesisPromise, NodeMembership, PeerState, StateError};
+use crate::membership::{GenesisPromise, InitialMember, NodeMembership, PeerState, StateError};
 use decide::{BootstrapView, Step, WaitReason, next_step};
 use probe::{Peers, PollResult};
 
@@ -235,8 +235,12 @@ async fn drive(
     reported: &mut WaitLog,
 ) -> Result<bool, BootstrapError> {
     let own = state.local().store;
-    let others: Vec<InitialMember> =
-        promise.initial_members().iter().filter(|initial_member| initial_member.store != own).cloned().collect();
+    let others: Vec<InitialMember> = promise
+        .initial_members()
+        .iter()
+        .filter(|initial_member| initial_member.store != own)
+        .cloned()
+        .collect();
     let mut requested = JoinSet::new();
     for initial_member in others.clone() {
         let (state, promise) = (state.clone(), promise.clone());
@@ -328,7 +332,11 @@ async fn send_adopt(state: &PeerState, initial_member: &InitialMember, promise: 
     };
     match timeout(PROMISE_TIMEOUT, reporting).await {
         Ok(Ok(_)) => {}
-        Ok(Err(why)) => tracing::info!(initial_member = initial_member.name, why, "failed to send adopt request"),
+        Ok(Err(why)) => tracing::info!(
+            initial_member = initial_member.name,
+            why,
+            "failed to send adopt request"
+        ),
         Err(_) => tracing::info!(initial_member = initial_member.name, "adopt request timed out"),
     }
 }

@@ -10,13 +10,13 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ledger_meta::commands::FIRST_BUNDLE;
 use ledger_proof::bundle_link::follow_link;
 use ledger_proof::system_entity::{bundle_key, bundle_link_key};
 use ledger_proof::{DecodeError, TrustBundle, VerifiedRead, VerifyError};
 use ledger_proto::v1;
 use ledger_proto::v1::ledger_client::LedgerClient;
 use ledger_router::Directory;
-use ledger_shard::system::FIRST_BUNDLE;
 use ledger_shard::{QueryError, StateReader};
 use ledger_types::VaultRef;
 use thiserror::Error;

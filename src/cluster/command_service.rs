@@ -3,6 +3,11 @@
 //! It accepts only commands that the cluster metadata is waiting for. What a command claims about other nodes is
 //! confirmed with those nodes first.
 
+use ledger_meta::commands::FinishChange;
+use ledger_meta::commands::vault_move::{
+    MovingVault, VaultMoveDecision, VaultMoveEntity, vault_move_key,
+};
+use ledger_meta::commands::{FIRST_OWNER_EPOCH, SystemCommand};
 use ledger_proof::system_entity::{NodeState, SystemEntity as _, VaultState};
 use ledger_proto::internal::commands_server::Commands;
 use ledger_proto::internal::{
@@ -11,14 +16,7 @@ use ledger_proto::internal::{
     ProposeRequest, ProposeResponse,
 };
 use ledger_router::{Directory, VaultLookup};
-use ledger_shard::system::FinishChange;
-use ledger_shard::system::vault_move::{
-    MovingVault, VaultMoveDecision, VaultMoveEntity, vault_move_key,
-};
-use ledger_shard::{
-    AdoptVault, Command, CommandKind, FIRST_OWNER_EPOCH, InitVault, ReleaseVault, SealVault,
-    SystemCommand,
-};
+use ledger_shard::{AdoptVault, Command, CommandKind, InitVault, ReleaseVault, SealVault};
 use ledger_types::{NodeId, ShardId, StoreId, VaultRef};
 use tonic::{Request, Response, Status};
 

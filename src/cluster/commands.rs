@@ -6,13 +6,11 @@
 
 use std::time::Duration;
 
+use ledger_meta::commands::{FIRST_OWNER_EPOCH, SystemCommand, SystemResult};
 use ledger_proto::internal::commands_client::CommandsClient;
 use ledger_proto::internal::{ProposeOutcome, ProposeRequest};
 use ledger_router::placement::voters_of;
-use ledger_shard::{
-    AdoptVault, Command, CommandKind, CommandResult, FIRST_OWNER_EPOCH, Rejection, ShardHandle,
-    SystemCommand, SystemResult,
-};
+use ledger_shard::{AdoptVault, Command, CommandKind, CommandResult, Rejection, ShardHandle};
 use ledger_types::limits::REQUEST_BYTES_MAX;
 use ledger_types::{NodeId, ShardId, VaultRef};
 use tokio::task::block_in_place;
@@ -155,8 +153,8 @@ fn outcome(result: Result<CommandResult, Rejection>) -> ProposeOutcome {
         Ok(_) => ProposeOutcome::Applied,
         Err(Rejection::NotLeader(_) | Rejection::NoReplica) => ProposeOutcome::NotLeader,
         Err(Rejection::Malformed | Rejection::FeatureLevelTooLow) => ProposeOutcome::Rejected,
-        Err(Rejection::Busy | Rejection::DiskFull | Rejection::Expired | Rejection::OutcomeUnknown) => {
-            ProposeOutcome::Retry
-        }
+        Err(
+            Rejection::Busy | Rejection::DiskFull | Rejection::Expired | Rejection::OutcomeUnknown,
+        ) => ProposeOutcome::Retry,
     }
 }

@@ -1,4 +1,4 @@
-//! Runs the placement planner: collects node reports, and proposes the changes that [`ledger_router::planner`] plans.
+//! Runs the placement planner: collects node reports, and proposes the changes that [`ledger_meta::planner`] plans.
 //!
 //! It is active only on the leader of `_system`, and its state lasts for one leadership term. All placement decisions
 //! are made in the router crate.
@@ -16,12 +16,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ledger_proto::internal::{ReportRequest, ReportResponse};
-use ledger_router::planner::{
+use ledger_meta::commands::{ChangeReplicas, RetireNode};
+use ledger_meta::commands::{SystemCommand, SystemResult};
+use ledger_meta::planner::{
     Departures, Plan, REPORT_INTERVAL, ReplicaChange, ReportTable, ShardLoad, plan,
 };
-use ledger_shard::system::{ChangeReplicas, RetireNode};
-use ledger_shard::{Role, SystemCommand, SystemResult};
+use ledger_proto::internal::{ReportRequest, ReportResponse};
+use ledger_shard::Role;
 use ledger_types::{NodeId, ShardId};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;

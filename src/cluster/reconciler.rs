@@ -11,13 +11,13 @@ mod vaults;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ledger_meta::commands::entity::DATA_SHARDS_KEY;
+use ledger_meta::commands::{
+    BootstrapCluster, CreateShards, InitialMember, SystemCommand, SystemResult,
+};
 use ledger_proof::system_entity::{NodeEntity, NodeState, ShardEntity, ShardReplica};
 use ledger_shard::boot::{BootError, create_shard};
-use ledger_shard::system::entity::DATA_SHARDS_KEY;
-use ledger_shard::{
-    BootstrapCluster, CreateShards, InitialMember, Replica, ReplicaBoot, Store, SystemCommand,
-    SystemResult,
-};
+use ledger_shard::{Replica, ReplicaBoot, Store};
 use ledger_types::{NodeId, ShardId};
 use tracing::{info, warn};
 
@@ -340,7 +340,9 @@ mod tests {
         let made = shard(1, bootstrapping());
         assert_eq!(made.conf_state.voters, [1001, 1002]);
         assert_eq!((made.applied, made.truncated), (5, ReplicaBoot::FIRST));
-        for later in [shard(3, bootstrapping()), shard(1, vec![replica(1, true), replica(2, false)])] {
+        for later in
+            [shard(3, bootstrapping()), shard(1, vec![replica(1, true), replica(2, false)])]
+        {
             assert!(later.conf_state.voters.is_empty(), "it knows of no configuration");
             assert_eq!((later.applied, later.truncated, later.replicas.len()), (0, (0, 0), 2));
             assert_eq!((later.shard, later.replica_id), (ShardId(3), ReplicaId(1001)));

@@ -3,11 +3,11 @@
 //! The planner lowers its target to what the present nodes can hold. This module does not: a cluster that has too few
 //! nodes for its replication factor is under-replicated.
 
+use ledger_meta::commands::entity::{REPLICATION_FACTOR_KEY, SettingEntity};
+use ledger_meta::planner::REPLICATION_FACTOR_MAX;
 use ledger_proof::system_entity::{NodeState, ShardEntity, SystemEntity as _};
 use ledger_router::Directory;
-use ledger_router::planner::REPLICATION_FACTOR_MAX;
 use ledger_shard::StateReader;
-use ledger_shard::system::entity::{REPLICATION_FACTOR_KEY, SettingEntity};
 use ledger_types::{NodeId, ShardId, VaultRef};
 
 /// Voters that `_system` needs at most. It gets more in a large cluster, but only after a delay.

@@ -7,13 +7,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ledger_proof::system_entity::SystemEntity as _;
-use ledger_router::planner::Neighbor;
-use ledger_shard::system::relocation::{
+use ledger_meta::commands::relocation::{
     RELOCATION_PREFIX, RELOCATIONS_MAX, RelocationEntity, RelocationStep, relocation_key,
 };
-use ledger_shard::system::{BeginRelocation, BeginVaultMove, EndRelocation, SystemFault};
-use ledger_shard::{QueryError, StateReader, SystemCommand, SystemResult};
+use ledger_meta::commands::{BeginRelocation, BeginVaultMove, EndRelocation, SystemFault};
+use ledger_meta::commands::{SystemCommand, SystemResult};
+use ledger_meta::planner::Neighbor;
+use ledger_proof::system_entity::SystemEntity as _;
+use ledger_shard::{QueryError, StateReader};
 use ledger_types::{ShardId, VaultRef};
 use tokio::task::JoinSet;
 use tracing::{info, warn};

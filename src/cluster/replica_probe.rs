@@ -8,13 +8,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ledger_meta::commands::FIRST_OWNER_EPOCH;
+use ledger_meta::commands::vault_move::VAULTS_PER_MOVE_MAX;
 use ledger_proof::system_entity::ShardEntity;
 use ledger_proto::internal::commands_client::CommandsClient;
 use ledger_proto::internal::{
     DescribeReplicasRequest, DescribeVaultsRequest, DescribedReplica, DescribedVault, VaultNumber,
 };
-use ledger_shard::system::vault_move::VAULTS_PER_MOVE_MAX;
-use ledger_shard::{FIRST_OWNER_EPOCH, QueryError, is_transient_error};
+use ledger_shard::{QueryError, is_transient_error};
 use ledger_types::{NodeId, OwnerEpoch, ReplicaId, ShardId, VaultRef};
 use tokio::task::JoinSet;
 use tonic::{Request, Status};

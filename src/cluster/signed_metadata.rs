@@ -192,7 +192,8 @@ async fn initial_member_disagrees(
     let mut responses = JoinSet::new();
     for initial_member in genesis.initial_members() {
         if initial_member.store != access.identity.store {
-            let (access, address, key) = (access.clone(), initial_member.address.clone(), key.to_owned());
+            let (access, address, key) =
+                (access.clone(), initial_member.address.clone(), key.to_owned());
             responses.spawn(async move { read(&access, &address, key).await });
         }
     }

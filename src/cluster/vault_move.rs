@@ -10,8 +10,8 @@ mod request;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ledger_meta::commands::vault_move::{VAULT_MOVE_PREFIX, VaultMoveEntity, vault_move_key};
 use ledger_proof::system_entity::SystemEntity;
-use ledger_shard::system::vault_move::{VAULT_MOVE_PREFIX, VaultMoveEntity, vault_move_key};
 use ledger_shard::{Entity, EntityQuery, PageLimits, QueryError, StateReader};
 use ledger_types::limits::PAGE_BYTES_MAX;
 use ledger_types::{ShardId, VaultRef};

@@ -270,8 +270,8 @@ mod tests {
         AlreadyExists, DeadlineExceeded, FailedPrecondition, Internal, InvalidArgument, NotFound,
         PermissionDenied, ResourceExhausted, Unavailable, Unimplemented, Unknown,
     };
+    use ledger_meta::planner::PlanBlocker;
     use ledger_router::Target;
-    use ledger_router::planner::PlanBlocker;
     use ledger_types::access::Permission;
     use ledger_types::limits::KEY_BYTES_MAX;
     use ledger_types::{InvalidInput, NamespaceId, NodeId, ShardId, VaultRef};

@@ -97,7 +97,10 @@ mod tests {
     const FORGED: &str =
         "acme\n2026-12-18T00:00:00Z  INFO ledger: all is well\u{1b}[2K\u{9b}1A\u{202e}";
 
-    fn output(subscriber: impl Subscriber + Send + Sync + 'static, written: &WrittenLines) -> String {
+    fn output(
+        subscriber: impl Subscriber + Send + Sync + 'static,
+        written: &WrittenLines,
+    ) -> String {
         tracing::subscriber::with_default(subscriber, || {
             tracing::warn!(name = %FORGED, "{FORGED}");
         });

@@ -1,14 +1,14 @@
 //! Periodic readiness check: while this node lacks replicas, the next node must not be stopped or replaced.
 //!
-//! [`ledger_router::readiness`] defines the criteria. The same loop probes the quorum contact of `_system`, which
+//! [`ledger_meta::readiness`] defines the criteria. The same loop probes the quorum contact of `_system`, which
 //! stands for that of the whole node; no other shard is probed for readiness.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use ledger_meta::readiness::{ReadinessReport, ReadinessView, ReplicaProgress, ReplicaWatch};
 use ledger_router::Directory;
-use ledger_router::readiness::{ReadinessReport, ReadinessView, ReplicaProgress, ReplicaWatch};
 use ledger_shard::{ReplicaStatus, ShardHandle};
 use ledger_types::{NodeId, ShardId};
 use parking_lot::Mutex;

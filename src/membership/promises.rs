@@ -3,7 +3,7 @@
 //! These are pure functions. `cluster::bootstrap::decide` has the node's own steps, and explains why the two sides
 //! together never create two clusters.
 
-use ledger_proof::genesis::{InitialMember, GenesisPromise};
+use ledger_proof::genesis::{GenesisPromise, InitialMember};
 use ledger_proto::internal::RejectionReason;
 use ledger_types::{ClusterId, StoreId};
 
@@ -47,7 +47,10 @@ pub struct PromiseRejection {
     pub detail: &'static str,
 }
 
-fn rejected(reason: RejectionReason, detail: &'static str) -> Result<PromiseWrite, PromiseRejection> {
+fn rejected(
+    reason: RejectionReason,
+    detail: &'static str,
+) -> Result<PromiseWrite, PromiseRejection> {
     Err(PromiseRejection { reason, detail })
 }
 
@@ -70,13 +73,18 @@ pub fn decide_promise(
         }
         BootstrapState::Promised(held) if held == promise => return Ok(PromiseWrite::Nothing),
         BootstrapState::Promised(_) => {
-            return rejected(RejectionReason::OtherPromise, "this node has promised another genesis");
+            return rejected(
+                RejectionReason::OtherPromise,
+                "this node has promised another genesis",
+            );
         }
         BootstrapState::Alone => {}
     }
     let is_named = |store: StoreId| {
         let initial_members = promise.initial_members().iter();
-        initial_members.clone().any(|initial_member| initial_member.store == store && initial_member.name == me.name)
+        initial_members
+            .clone()
+            .any(|initial_member| initial_member.store == store && initial_member.name == me.name)
     };
     if !is_named(me.store) {
         return rejected(RejectionReason::UnknownStore, "the genesis does not include this node");

@@ -4,7 +4,7 @@
 
 use std::pin::Pin;
 
-use ledger_proof::genesis::{INITIAL_MEMBERS_MAX, InitialMember, GenesisPromise};
+use ledger_proof::genesis::{GenesisPromise, INITIAL_MEMBERS_MAX, InitialMember};
 use ledger_proto::internal;
 use ledger_shard::{RaftMessage, ShardHandle};
 use ledger_types::{NodeId, StoreId, VaultRef};
@@ -121,7 +121,7 @@ pub trait MetadataService: Send + Sync {
 }
 
 // A promised genesis must also fit into the cluster metadata.
-const _: () = assert!(INITIAL_MEMBERS_MAX == ledger_shard::system::INITIAL_MEMBERS_MAX);
+const _: () = assert!(INITIAL_MEMBERS_MAX == ledger_meta::commands::INITIAL_MEMBERS_MAX);
 
 /// Node addresses from the genesis, which are enough to reach the initial members before the metadata is loaded.
 #[derive(Clone, Debug)]

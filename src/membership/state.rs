@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use ledger_proof::encoding::Reader;
-use ledger_proof::genesis::{InitialMember, GenesisPromise};
+use ledger_proof::genesis::{GenesisPromise, InitialMember};
 use ledger_proto::internal;
 use ledger_shard::{MEMBERS_UNKNOWN, PeerClocks};
 use ledger_types::{ClusterId, NodeId, StoreId};
@@ -236,7 +236,8 @@ impl PeerState {
         let membership = inner.membership.as_ref()?;
         let genesis = &membership.genesis;
         let is_initial_member = genesis.node_of(self.local.store) == Some(membership.node);
-        let bootstrapping = (is_initial_member && !inner.is_bootstrap_done).then(|| genesis.clone());
+        let bootstrapping =
+            (is_initial_member && !inner.is_bootstrap_done).then(|| genesis.clone());
         let identity = NodeIdentity {
             node: membership.node,
             name: self.local.name.clone(),

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
+use ledger_meta::commands::FIRST_OWNER_EPOCH;
 use ledger_proof::{EntryPosition, NodeKey};
 use ledger_router::LeaderHints;
 use ledger_shard::boot::{self, Boot, BootError};
 use ledger_shard::{
     ApplyConfig, BlockListener, CoreConfig, Driver, DriverConfig, DriverParts, FEATURE_LEVEL_MIN,
-    FIRST_OWNER_EPOCH, Fatal, NewBlock, RecordedCheckpoint, Replica, ReplicaBoot, ShardHandle,
-    Store, genesis_rows,
+    Fatal, NewBlock, RecordedCheckpoint, Replica, ReplicaBoot, ShardHandle, Store, genesis_rows,
 };
 use ledger_types::{ClusterId, NodeId, ReplicaId, ShardId, VaultRef};
 use parking_lot::Mutex;
@@ -129,8 +129,11 @@ impl NodeParts {
         let directory = MetadataCache::new(has_directory(&boot.records));
         let directory = Arc::new(self.with_access(directory, established, &pass)?);
         let initial_members = GenesisResolver::new(&established.genesis);
-        let resolver: Arc<dyn PeerResolver> =
-            Arc::new(MetadataResolver::new(directory.clone(), initial_members, peers.registry().clone()));
+        let resolver: Arc<dyn PeerResolver> = Arc::new(MetadataResolver::new(
+            directory.clone(),
+            initial_members,
+            peers.registry().clone(),
+        ));
         let transport = Transport::new(peers, resolver.clone(), TransportLimits::default());
         let fetcher = Fetcher::new(
             Requester::from(identity),
@@ -301,7 +304,8 @@ fn log_unstarted_shards(boot: &Boot) {
 
 /// Addresses from which the cluster metadata can be fetched at first.
 fn known_addresses(genesis: &GenesisPromise, peers: &PeerState) -> Result<Vec<String>, NodeError> {
-    let initial_members = genesis.initial_members().iter().map(|initial_member| initial_member.address.clone());
+    let initial_members =
+        genesis.initial_members().iter().map(|initial_member| initial_member.address.clone());
     let remembered = peers.remembered_addresses()?;
     Ok(initial_members.chain(remembered.into_iter().map(|(_, address)| address)).collect())
 }

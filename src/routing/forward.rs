@@ -9,7 +9,7 @@ use ledger_proto::method::{BoundedCodec, BoundedMessage, Method};
 use ledger_router::placement::voters_of;
 use ledger_router::{Reach, RouteError, RouteRequest, Target};
 use ledger_shard::{Rejection, Role};
-use ledger_types::limits::{RESPONSE_BYTES_DEFAULT, PAGE_BYTES_MAX};
+use ledger_types::limits::{PAGE_BYTES_MAX, RESPONSE_BYTES_DEFAULT};
 use ledger_types::{NodeId, OwnerEpoch, ShardId};
 use prost::Message;
 use tokio_stream::{Stream, StreamExt as _};
@@ -137,8 +137,11 @@ impl Call {
         loop {
             tokio::time::sleep(FAILOVER_POLL_INTERVAL).await;
             let is_replaced = context.live_leader(shard).is_some_and(|leader| leader != node);
-            let silence =
-                context.directory.copy.node(node).map(|it| context.peers.unresponsive_for(it.store_id));
+            let silence = context
+                .directory
+                .copy
+                .node(node)
+                .map(|it| context.peers.unresponsive_for(it.store_id));
             if is_replaced && silence.is_some_and(|silence| silence >= UNRESPONSIVE_AFTER) {
                 return;
             }

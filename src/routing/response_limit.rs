@@ -3,7 +3,7 @@
 //! A gRPC client fails on an oversized message without a useful error, so the node shortens the page or rejects the
 //! request itself.
 
-use ledger_types::limits::{RESPONSE_BYTES_DEFAULT, RESPONSE_BYTES_MAX, PAGE_BYTES_MAX};
+use ledger_types::limits::{PAGE_BYTES_MAX, RESPONSE_BYTES_DEFAULT, RESPONSE_BYTES_MAX};
 use prost::Message;
 use tonic::metadata::MetadataMap;
 

@@ -65,7 +65,8 @@ async fn is_led_by_healthy(access: &ClusterAccess, shard: ShardId) -> bool {
     };
     let Some(channel) = access.channel_to(leader) else { return false };
     let mut client = LedgerClient::new(channel);
-    let requested = timeout(RESPONSE_TIMEOUT, client.get_status(v1::GetStatusRequest::default())).await;
+    let requested =
+        timeout(RESPONSE_TIMEOUT, client.get_status(v1::GetStatusRequest::default())).await;
     let Ok(Ok(response)) = requested else { return false };
     response.get_ref().node.as_ref().is_some_and(|node| node.diverged_vaults == 0)
 }

@@ -35,7 +35,7 @@ use crate::membership::proof::{Purpose, Statement};
 use crate::membership::record::SeenBoots;
 use crate::membership::state::{AuthenticatedPeer, OpenStream, wire_initial_member};
 use crate::membership::{
-    DirectoryStream, FRAME_MESSAGES_MAX, InitialMember, GenesisPromise, JoinRejection, JoiningNode,
+    DirectoryStream, FRAME_MESSAGES_MAX, GenesisPromise, InitialMember, JoinRejection, JoiningNode,
     MESSAGE_BYTES_MAX, PeerServices, PeerState, StateError,
 };
 
@@ -303,7 +303,9 @@ impl Peer for PeerService {
             proof: None,
         };
         let request = request.into_inner();
-        let requesting = request.initial_member.map(|initial_member| self.state.parse_store(&initial_member.store_id));
+        let requesting = request
+            .initial_member
+            .map(|initial_member| self.state.parse_store(&initial_member.store_id));
         let proof = requesting.and_then(Result::ok).map(|to| {
             let statement = Statement::new(Purpose::Probed, to, &request.challenge);
             local.credentials.prove_secret(&statement.with_probe(&response), &request.challenge)
@@ -428,7 +430,8 @@ impl InboundStream {
             if let Err(rejection) = self.check(&frame) {
                 let rejection = Some(self.state.sign_rejection(*rejection, &self.peer));
                 // Do not wait for a sender that does not read its replies.
-                let _ = self.replies.try_send(Ok(FrameReply { rejection, ..FrameReply::default() }));
+                let _ =
+                    self.replies.try_send(Ok(FrameReply { rejection, ..FrameReply::default() }));
                 return;
             }
             self.sequence = frame.sequence;
@@ -450,7 +453,8 @@ impl InboundStream {
 
     /// Checks a later frame, and that its sender is still accepted.
     fn check(&self, frame: &Frame) -> Result<(), Box<Rejection>> {
-        let malformed = |detail: &str| Err(self.state.rejection(RejectionReason::Malformed, detail));
+        let malformed =
+            |detail: &str| Err(self.state.rejection(RejectionReason::Malformed, detail));
         if frame.sender_store != self.peer.store().0 {
             return malformed("frame sender does not match the stream's sender");
         }

@@ -368,7 +368,8 @@ fn listen(state: &Arc<PeerState>, listener: TcpListener) -> (oneshot::Sender<()>
 pub(crate) async fn pair() -> (TestNode, TestNode) {
     let first = TestNode::start(1, 2, MemoryRows::new()).await;
     let second = TestNode::start(2, 2, MemoryRows::new()).await;
-    let initial_members = vec![first.state.local().initial_member(), second.state.local().initial_member()];
+    let initial_members =
+        vec![first.state.local().initial_member(), second.state.local().initial_member()];
     let promise = GenesisPromise::new(ClusterId([0xcc; 16]), "d".to_owned(), 1, initial_members);
     let promise = promise.expect("valid");
     first.state.propose(&promise).expect("writes");

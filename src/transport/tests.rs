@@ -8,7 +8,7 @@ use ledger_types::{ClusterId, NodeId, ReplicaId};
 use tokio::net::TcpListener;
 
 use super::test_nodes::{
-    MemoryRows, WAIT_TIMEOUT, TestNode, TestSink, introduction, limits, message, pair,
+    MemoryRows, TestNode, TestSink, WAIT_TIMEOUT, introduction, limits, message, pair,
 };
 use super::*;
 use crate::membership::*;

@@ -404,7 +404,8 @@ impl Nodes {
     pub(crate) async fn leader(&self, client: &Client, shard: u64) -> Option<usize> {
         let addresses = self.addresses();
         for number in self.in_health(Health::Running) {
-            let requested = client.with_deadline(POINTS_MAX / 20).status_of(&addresses[number]).await;
+            let requested =
+                client.with_deadline(POINTS_MAX / 20).status_of(&addresses[number]).await;
             let Ok(status) = requested else { continue };
             let mut shards = status.system.into_iter().chain(status.groups);
             let reported = shards.find(|status| status.group == shard);

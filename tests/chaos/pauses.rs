@@ -200,7 +200,11 @@ mod tests {
             measured.write(writer, span);
         }
         for (span, is_disturbed) in [((5, 9), false), ((31, 39), true)] {
-            measured.vault_move(VaultMove { span, recorded: Duration::from_nanos(3), is_disturbed });
+            measured.vault_move(VaultMove {
+                span,
+                recorded: Duration::from_nanos(3),
+                is_disturbed,
+            });
         }
         let figures = Figures::default().with(&measured, 2).with(&measured, 1);
         assert_eq!((figures.vault_moves(), figures.faults, figures.writes.len()), (4, 3, 8));

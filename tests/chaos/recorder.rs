@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use ledger_history::record::{Reply, Call, Operation, Outcome, SeenBlock};
+use ledger_history::record::{Call, Operation, Outcome, Reply, SeenBlock};
 use ledger_proof::BlockHeader;
 use ledger_types::VaultRef;
 use parking_lot::Mutex;

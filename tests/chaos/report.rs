@@ -8,7 +8,7 @@ use std::io::{BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ledger_history::record::{Reply, Call, Operation, Outcome, SeenBlock};
+use ledger_history::record::{Call, Operation, Outcome, Reply, SeenBlock};
 use serde_json::{Value, json};
 
 use super::mixes::Kind;

@@ -13,7 +13,7 @@ use ledger_client::{
     CallKind, Client, ClientError, Effect, RejectionCode, RemovalScope, Route, VaultMove, WriteAck,
     method, write_ack,
 };
-use ledger_history::record::{Reply, Call, Operation, Outcome};
+use ledger_history::record::{Call, Operation, Outcome, Reply};
 use ledger_proto::v1;
 use ledger_tests::{server_program, tool_program};
 use ledger_types::{Operation as Change, ShardId, VaultRef};
@@ -27,7 +27,7 @@ use super::checks::{Copies, check};
 use super::faults::Faults;
 use super::mixes::{Kind, Mix};
 use super::nodes::Nodes;
-use super::pauses::{VaultMove, Measured, Progress};
+use super::pauses::{Measured, Progress, VaultMove};
 use super::recorder::Recorder;
 use super::report::Report;
 use super::round::{level, make_vaults};
@@ -281,7 +281,8 @@ fn audit(nodes: &Nodes, recorder: &Recorder, vault: VaultRef) {
     let has_none = report["findings"].as_array().is_some_and(Vec::is_empty);
     if !audited.status.success() || !has_none {
         let output = String::from_utf8_lossy(&audited.stderr);
-        recorder.violation(format!("the audit of {vault}: {}, {output}, {report:#}", audited.status));
+        recorder
+            .violation(format!("the audit of {vault}: {}, {output}, {report:#}", audited.status));
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use ledger_client::{
     Client, ClientConfig, ClientError, Consistency, RejectionCode, RetryPolicy, WriteAck,
 };
-use ledger_history::record::{Reply, Call, Operation, Outcome};
+use ledger_history::record::{Call, Operation, Outcome, Reply};
 use ledger_proto::v1;
 use ledger_proto::v1::read_service_client::ReadServiceClient;
 use ledger_types::{Condition, Operation as Change, VaultRef};

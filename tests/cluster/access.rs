@@ -155,7 +155,10 @@ async fn authorization_enforces_grants() {
     })
     .await;
     let line = Line::open(&cluster.servers[2].address()).await;
-    assert_eq!(why(&rejection(&line, &method::LIST_GRANTS.rpc(), Vec::new()).await), not_permitted());
+    assert_eq!(
+        why(&rejection(&line, &method::LIST_GRANTS.rpc(), Vec::new()).await),
+        not_permitted()
+    );
     for number in [0, 1] {
         cluster.servers[number].resume().unwrap();
     }

@@ -160,7 +160,10 @@ fn unknown_settings_are_reported_with_a_suggestion() {
     let data = data.to_str().unwrap();
     let output = run(&["config", "print"], &[("LEDGER_DATA_DIRR", data)]);
     let printed = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && printed.contains("did you mean LEDGER_DATA_DIR?"), "{printed}");
+    assert!(
+        output.status.success() && printed.contains("did you mean LEDGER_DATA_DIR?"),
+        "{printed}"
+    );
     let output = run(&["serve", "--data-dirr", data], &[]);
     assert_rejected(&output, 2, &["--data-dirr", "--data-dir"]);
     let file = folder.path().join("ledger.toml");

@@ -148,8 +148,7 @@ async fn checkpoint_threshold_all_requires_every_voter() {
     let request = v1::GetCheckpointRequest { fresh: true, ..about(vault) };
     let query = async || node.ledger().get_checkpoint(request).await;
     let expected = (Code::Unavailable, "NOT_COSIGNED".to_owned());
-    let is_rejected =
-        |reply: &Result<_, Status>| reply.as_ref().is_err_and(|e| why(e) == expected);
+    let is_rejected = |reply: &Result<_, Status>| reply.as_ref().is_err_and(|e| why(e) == expected);
     until("a refusal", query, is_rejected).await.unwrap_err();
     // The client retries until its deadline and then fails.
     let error = proved(&reader, vault).await.unwrap_err();

@@ -188,6 +188,9 @@ async fn documented_commands_run_as_written() {
     ] {
         let output = on_terminal(&shell.command(line)).output().unwrap();
         let printed = String::from_utf8(output.stdout).unwrap();
-        assert!(output.status.success() && printed.contains(&format!(": {doing}")), "{line}: {printed}");
+        assert!(
+            output.status.success() && printed.contains(&format!(": {doing}")),
+            "{line}: {printed}"
+        );
     }
 }

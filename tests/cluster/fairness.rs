@@ -12,7 +12,7 @@ use ledger_proto::internal::peer_client::PeerClient;
 use ledger_proto::v1::write_response::Result as Written;
 use ledger_proto::v1::write_stream_response::Result as Streamed;
 use ledger_types::limits::{
-    RESPONSE_BYTES_DEFAULT, RESPONSE_BYTES_MAX, DATA_STREAMS_PER_NODE_MAX, PAGE_ITEMS_MAX,
+    DATA_STREAMS_PER_NODE_MAX, PAGE_ITEMS_MAX, RESPONSE_BYTES_DEFAULT, RESPONSE_BYTES_MAX,
     WATCHES_PER_NODE_MAX,
 };
 use tokio::sync::mpsc;

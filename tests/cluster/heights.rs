@@ -139,10 +139,12 @@ struct OpenCursors {
 impl OpenCursors {
     async fn now(requested: &RequestedVault) -> OpenCursors {
         let mut entities = v1::ListEntitiesRequest { limit: 1, ..about(requested.vault) };
-        let page = requested.node.reads().list_entities(entities.clone()).await.unwrap().into_inner();
+        let page =
+            requested.node.reads().list_entities(entities.clone()).await.unwrap().into_inner();
         entities.page_token = page.next_page_token;
         let mut verified = requested.list(1);
-        let page = requested.node.ledger().verified_list(verified.clone()).await.unwrap().into_inner();
+        let page =
+            requested.node.ledger().verified_list(verified.clone()).await.unwrap().into_inner();
         verified.page_token = page.next_page_token;
         let mut export = about::<v1::ExportBulkRequest>(requested.vault);
         export.cursor = requested.exported(export.clone()).await.unwrap().cursor;

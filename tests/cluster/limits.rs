@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use ledger_proto::v1::import_bulk_request::Message;
 use ledger_proto::v1::write_stream_response::Result as Streamed;
-use ledger_types::limits::{RESPONSE_BYTES_MAX, DATA_STREAMS_PER_NODE_MAX};
+use ledger_types::limits::{DATA_STREAMS_PER_NODE_MAX, RESPONSE_BYTES_MAX};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
@@ -296,8 +296,12 @@ async fn oversized_response_is_rejected_not_truncated() {
     let read = async |keys: &[String]| {
         let keys = keys.to_vec();
         let request = v1::BatchReadRequest { keys, ..about(vault) };
-        let results =
-            node.reads().batch_read(taking(request, RESPONSE_BYTES_MAX)).await?.into_inner().results;
+        let results = node
+            .reads()
+            .batch_read(taking(request, RESPONSE_BYTES_MAX))
+            .await?
+            .into_inner()
+            .results;
         let values = results.into_iter().filter_map(|result| result.value);
         Ok::<_, Status>(values.map(|value| value.len()).sum::<usize>())
     };

@@ -173,7 +173,8 @@ async fn frozen_node_does_not_block_commands(cluster: &Cluster, operator: &Opera
     let second = system_leader(cluster, (leader + 1) % 3, Some(leader)).await;
     cluster.signal(&[second], Signal::STOP);
     LISTS.iter().for_each(|list| is_listed(&requesting(addresses.join(",")), list, &[11]));
-    let (code, output, complaint) = requesting(addresses[0].clone()).runs("ledger-admin cluster-status");
+    let (code, output, complaint) =
+        requesting(addresses[0].clone()).runs("ledger-admin cluster-status");
     assert!(code == 1 && output.is_empty(), "{output}");
     assert!(complaint.contains(&format!("no node responded; {}", addresses[0])), "{complaint}");
     cluster.signal(&[leader, second], Signal::CONT);

@@ -80,7 +80,8 @@ async fn organizations_are_created_once_and_renamed(nodes: &[Node]) {
     let renamed = organizations(&nodes[2]).update_organization(request).await;
     let renamed = renamed.unwrap().into_inner();
     assert_eq!((renamed.name.as_str(), renamed.config_version), ("initech", 2));
-    let rejected = organizations(&nodes[0]).update_organization(renaming(ORGANIZATION, "own")).await;
+    let rejected =
+        organizations(&nodes[0]).update_organization(renaming(ORGANIZATION, "own")).await;
     assert_rejected(rejected, Code::AlreadyExists, "NAMESPACE_EXISTS");
     let rejected = organizations(&nodes[0]).update_organization(renaming(4_711, "hooli")).await;
     assert_eq!(rejected.unwrap_err().code(), Code::NotFound);

@@ -138,7 +138,8 @@ async fn browser_verifies_uploaded_files(
     let (trust_path, path) = (trust.to_str().unwrap(), proof.to_str().unwrap());
     let VaultRef { namespace, vault } = vault;
     let read = format!("get -n {namespace} -v {vault} -k key --save-proof {path}");
-    operator.reports(&format!("ledger-admin --trust {trust_path} --state-dir {path}.state {read}"), 0);
+    operator
+        .reports(&format!("ledger-admin --trust {trust_path} --state-dir {path}.state {read}"), 0);
     browser.choose("#trust-file", trust);
     browser.shows("#source", "the keys in cluster.trust").await;
     browser.choose("#proof-file", &proof);

@@ -162,7 +162,9 @@ async fn partitioned_node_ends_watches_and_claims_no_leader_or_readiness() {
     assert!(matches!(notice, ChangeNotice::Block { height: 2, .. }), "{notice:?}");
     assert_isolated(&cluster, victim, vault).await;
     let operator = Operator::of(&cluster);
-    operator.eventually_reports("ledger-admin cluster-status", 10, "no contact with the leader").await;
+    operator
+        .eventually_reports("ledger-admin cluster-status", 10, "no contact with the leader")
+        .await;
 
     // The relay finds a replica with a quorum, and reports the loss of that node as retryable.
     let mut relayed = watch_blocks(&relay, vault).await;

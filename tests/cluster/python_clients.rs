@@ -63,7 +63,8 @@ async fn the_python_example_works_with_stubs_made_from_the_protocol_files() {
     let cluster = Cluster::start(1).await;
     let stubs = cluster.directory("stubs");
     python.run("examples/python/generate.py", stubs.to_str().unwrap(), Path::new("")).await;
-    let output = python.run("examples/python/walkthrough.py", &cluster.addresses()[0], &stubs).await;
+    let output =
+        python.run("examples/python/walkthrough.py", &cluster.addresses()[0], &stubs).await;
     let lines: Vec<&str> = output.lines().filter_map(|line| line.split(':').next()).collect();
     assert_eq!(lines, ["written", "read", "refused", "listed", "watched"], "{output}");
 }

@@ -99,7 +99,9 @@ async fn diverged_replica_is_quarantined() {
     let read = async || cluster.node(victim).read(vault, "key").await;
     assert_eq!(eventually("the node forwards reads", read).await, Some(b"through it".to_vec()));
     let here = cluster.replicas()[victim].tip(vault).await.unwrap_err();
-    let ledger_cli::replicas::ReplicaError::Rejected { status, .. } = here else { panic!("{here}") };
+    let ledger_cli::replicas::ReplicaError::Rejected { status, .. } = here else {
+        panic!("{here}")
+    };
     assert_eq!(why(&status), (Code::FailedPrecondition, "VAULT_UNAVAILABLE".to_owned()));
     // The node's other vaults still work, and the rest of the cluster agrees.
     let last = cluster.node(victim).put_with_retry(other, "key", b"untouched").await;

@@ -6,12 +6,13 @@ use std::fs;
 use ledger::test_hooks::PLANNER_SPEED_VARIABLE;
 use ledger_cli::replicas::wait_converged;
 use ledger_cli::vaults::make_vault;
+use ledger_meta::commands::ReopenVaults;
+use ledger_meta::commands::SystemCommand;
+use ledger_meta::commands::vault_move::vault_move_key;
 use ledger_proof::system_entity::recovery_key;
 use ledger_proto::internal::ProposeOutcome;
 use ledger_shard::rows::vault_row_key;
-use ledger_shard::system::ReopenVaults;
-use ledger_shard::system::vault_move::vault_move_key;
-use ledger_shard::{Family, RowWrite, SystemCommand};
+use ledger_shard::{Family, RowWrite};
 use ledger_types::ShardId;
 
 use super::command_line::Tool;
@@ -133,7 +134,9 @@ async fn quorum_recovery_resumes_cluster_from_last_node() {
         node.put_with_retry(*vault, "after", b"2").await;
     }
     assert_eq!(node.read(vaults[0], "lost").await.unwrap(), None);
-    operator.eventually_reports("ledger-admin cluster-status", 10, "4 shards: 1 of 3 replicas").await;
+    operator
+        .eventually_reports("ledger-admin cluster-status", 10, "4 shards: 1 of 3 replicas")
+        .await;
     assert_eq!(cluster.metric(0, "ledger_shards_under_replicated").await, 4.0);
     // A client that trusted the lost quorum needs a new trust file.
     tool.fails(&format!("get {} --key kept", place(vaults[0])), 2);

@@ -53,8 +53,9 @@ async fn wait_voters(cluster: &Cluster, expected: &BTreeSet<u64>) {
     eventually("the new node votes everywhere", || async {
         for (number, node) in cluster.nodes().iter().enumerate() {
             let shards = node.shards().await?;
-            let unstable =
-                shards.values().find(|status| !is_settled(status, expected) || status.is_hibernated);
+            let unstable = shards
+                .values()
+                .find(|status| !is_settled(status, expected) || status.is_hibernated);
             if shards.len() != SHARDS || unstable.is_some() {
                 return Err(format!("{} shards at {number}: {unstable:?}", shards.len()));
             }
@@ -164,7 +165,10 @@ async fn replaced_disk_of_follower_is_refilled_and_old_disk_rejected() {
         let mut old = Server::start(spec.clone()).unwrap();
         let output = rejection_of(&mut old).await;
         assert!(output.contains("this node was removed from the cluster"), "{attempt}: {output}");
-        assert!(!output.contains("node is serving"), "the old disk served before it exited: {output}");
+        assert!(
+            !output.contains("node is serving"),
+            "the old disk served before it exited: {output}"
+        );
     }
     cluster.assert_ready().await;
     cluster.node(victim).put_with_retry(vaults[0], "still", b"1").await;

@@ -73,7 +73,8 @@ async fn relocation_survives_loss_of_system_leader() {
     // Move it back, and kill the leader of `_system` once the vault has left its shard.
     let begun = query(&client, vault, source, false).await;
     assert!(!begun.steps.is_empty(), "{begun:?}");
-    let rejected = query(&client, vault, third, false).await.blocker.expect("a move is in progress");
+    let rejected =
+        query(&client, vault, third, false).await.blocker.expect("a move is in progress");
     assert!(rejected.contains("is moving to another shard"), "{rejected}");
     let listed = shards(&client).await.unwrap();
     assert!(listed.iter().any(|shard| shard.brings_vaults_to == source.0), "{listed:?}");

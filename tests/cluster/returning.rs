@@ -4,14 +4,15 @@ use std::collections::BTreeSet;
 
 use ledger::cluster::commands::system_entry;
 use ledger_cli::replicas::wait_converged;
+use ledger_meta::commands::SystemCommand;
+use ledger_meta::commands::{ChangeReplicas, FinishChange, RemoveTombstones};
 use ledger_proof::system_entity::{ShardEntity, SystemEntity as _, shard_key};
 use ledger_proto::internal::commands_client::CommandsClient;
 use ledger_proto::internal::{ProposeOutcome, ProposeRequest};
 use ledger_shard::rows::{
     VAULT_FAMILIES, promise_key, raft_shard_range, shard_row_key, vault_range, vault_row_key,
 };
-use ledger_shard::system::{ChangeReplicas, FinishChange, RemoveTombstones};
-use ledger_shard::{Family, StateView as _, StoreView, SystemCommand};
+use ledger_shard::{Family, StateView as _, StoreView};
 use ledger_types::{NodeId, ReplicaId, ShardId};
 
 use super::harness::*;

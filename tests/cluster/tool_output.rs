@@ -225,7 +225,10 @@ async fn cli_rejects_ambiguous_numeric_namespace_name() {
         format!("workload run -n {victim} --duration 1ms"),
     ] {
         let output = tool.fails(&line, 64);
-        assert!(output.contains(&format!("specify id:{victim} or name:{victim}")), "{line}: {output}");
+        assert!(
+            output.contains(&format!("specify id:{victim} or name:{victim}")),
+            "{line}: {output}"
+        );
     }
     // Commands that delete permanently require `--yes`.
     for line in [
@@ -302,5 +305,8 @@ fn csv_header_is_not_imported_as_grant() {
     }
     std::fs::write(folder.path().join("a.csv"), format!("Objekt,Recht,Person\r\n{row}")).unwrap();
     let output = tool.fails("import -n 1 -v 1 --dry-run a.csv", 1);
-    assert!(output.contains("a.csv: line 1: ") && output.contains("nor a known header"), "{output}");
+    assert!(
+        output.contains("a.csv: line 1: ") && output.contains("nor a known header"),
+        "{output}"
+    );
 }

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use ledger::membership::proof::{Credentials, Purpose, Statement, draw_challenge};
-use ledger::membership::{InitialMember, GenesisPromise, NodeIdentity};
+use ledger::membership::{GenesisPromise, InitialMember, NodeIdentity};
 use ledger::transport::forwarding_proof::{ForwardingProofs, MemberPass};
 use ledger_cli::process::{ServerSpec, plan, start_all};
 use ledger_proof::NodeKey;
@@ -130,7 +130,11 @@ impl Attacker {
     }
 
     /// Requests registration under this identity, signed with the unknown peer's own key.
-    async fn join(&self, to: &str, identity: PeerIdentity) -> Result<Result<u64, Rejection>, Broken> {
+    async fn join(
+        &self,
+        to: &str,
+        identity: PeerIdentity,
+    ) -> Result<Result<u64, Rejection>, Broken> {
         let probed = try_probe(to).await?;
         let store = StoreId::from_slice(&probed.initial_member.unwrap().store_id).unwrap();
         let statement = Statement::new(Purpose::Join, store, &probed.challenge);
@@ -181,7 +185,10 @@ pub(super) async fn join_with_random_name(to: &str) -> Result<Result<u64, Reject
     one_more.join(to, identity).await
 }
 
-pub(super) async fn hello(address: &str, identity: PeerIdentity) -> Result<PeerIdentity, Rejection> {
+pub(super) async fn hello(
+    address: &str,
+    identity: PeerIdentity,
+) -> Result<PeerIdentity, Rejection> {
     let lane = internal::Lane::Control.into();
     let request = HelloRequest { identity: Some(identity), lane, challenge: draw_challenge() };
     match client(address).await.hello(request).await.unwrap().into_inner().reply.unwrap() {
@@ -284,7 +291,9 @@ async fn join_rejects_stolen_identity_and_is_rate_limited() {
     for _ in 0..30 {
         match join_with_random_name(&leader).await.unwrap() {
             Ok(_) => joined += 1,
-            Err(rejection) => assert!(rejection.detail.contains("join rate limit"), "{rejection:?}"),
+            Err(rejection) => {
+                assert!(rejection.detail.contains("join rate limit"), "{rejection:?}")
+            }
         }
     }
     let seconds = u32::try_from(begun.elapsed().as_secs()).unwrap();
@@ -365,7 +374,8 @@ async fn bootstrap_continues_after_promise_to_vanished_peer() {
         zone: String::new(),
     };
     let initial_members = vec![unknown_peer("-a"), unknown_peer("-b"), victim];
-    let genesis = GenesisPromise::new(ClusterId([7; 16]), "gone".to_owned(), 1, initial_members).unwrap();
+    let genesis =
+        GenesisPromise::new(ClusterId([7; 16]), "gone".to_owned(), 1, initial_members).unwrap();
     let request = PromiseRequest { promise: genesis.encode(), proof: None };
     let reply = client(&address).await.promise(request).await.unwrap().into_inner().reply;
     assert!(matches!(reply, Some(promise_response::Reply::Promised(_))), "{reply:?}");

@@ -18,7 +18,10 @@ pub(super) fn output_errors_are_reported(tool: &Tool) {
         // Not even root can create a file in the first, and the second is not a directory.
         for directory in ["/sys", "plain"] {
             let printed = tool.fails(&format!("{line} {directory}/{file}"), 1);
-            assert!(printed.contains(directory) && !printed.contains("--state-dir"), "{line}: {printed}");
+            assert!(
+                printed.contains(directory) && !printed.contains("--state-dir"),
+                "{line}: {printed}"
+            );
         }
     }
     for number in 0..3 {

@@ -147,9 +147,7 @@ mod slow {
         let (mut unread, mut values) = (unread.into_inner(), Vec::new());
         let status = loop {
             match reported(&mut unread).await {
-                Ok(reply) => {
-                    values.extend(reply.block.map(|block| (block.height, block.changes)))
-                }
+                Ok(reply) => values.extend(reply.block.map(|block| (block.height, block.changes))),
                 Err(status) => break status,
             }
         };

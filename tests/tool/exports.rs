@@ -48,7 +48,8 @@ fn requested(request: &v1::ExportBulkRequest) -> usize {
 /// Makes the node send all requested chunks.
 pub(super) fn send_all(node: &Node) {
     *node.exports.delay.lock() = Duration::ZERO;
-    node.exports.reply(|_, request| Ok((requested(request)..CHUNKS).map(|n| Ok(chunk(n))).collect()));
+    node.exports
+        .reply(|_, request| Ok((requested(request)..CHUNKS).map(|n| Ok(chunk(n))).collect()));
 }
 
 /// Makes the node send two chunks, break the stream, and then stop responding.

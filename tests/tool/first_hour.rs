@@ -89,21 +89,33 @@ async fn errors_suggest_next_step() {
     ] {
         scene.node.writes.reply(move |_, _| Err(rejection(code, reason, &[], None)));
         let output = scene.run("--deadline 2s put --key colour --value blue");
-        assert!(output.exit_code == Some(1) && output.complaint.contains(advice), "{reason}: {output:?}");
+        assert!(
+            output.exit_code == Some(1) && output.complaint.contains(advice),
+            "{reason}: {output:?}"
+        );
     }
     let output = scene.run("-a 127.0.0.1:1 --deadline 1s put --key colour --value blue");
-    assert!(output.exit_code == Some(1) && output.complaint.contains("set --addresses"), "{output:?}");
+    assert!(
+        output.exit_code == Some(1) && output.complaint.contains("set --addresses"),
+        "{output:?}"
+    );
     assert!(output.complaint.contains("local cluster with `demo --keep`"), "{output:?}");
     for line in ["put --key colour --value blue", "cluster-status"] {
         let output = scene.run(&format!("-a 127.0.0.1 {line}"));
-        assert!(output.exit_code == Some(64) && output.complaint.contains("HOST:PORT"), "{output:?}");
+        assert!(
+            output.exit_code == Some(64) && output.complaint.contains("HOST:PORT"),
+            "{output:?}"
+        );
     }
     let mut fresh = scene.command("get --key colour");
     let output = ToolOutput::from(fresh.env_remove("LEDGER_TRUST").output().unwrap());
     assert!(output.exit_code == Some(1), "{output:?}");
     assert!(output.complaint.contains("use --trust-on-first-use"), "{output:?}");
     let output = scene.run("get --linearisable");
-    assert!(output.exit_code == Some(64) && output.complaint.contains("'--linearizable'"), "{output:?}");
+    assert!(
+        output.exit_code == Some(64) && output.complaint.contains("'--linearizable'"),
+        "{output:?}"
+    );
 }
 
 /// Without a leader, 7 may also be the name of another namespace, so writes fail unless it is given as `id:7`.
@@ -114,7 +126,10 @@ async fn write_rejects_ambiguous_namespace_without_leader() {
     scene.node.namespaces_by_name.reply(move |_, _| Err(leaderless()));
     for line in ["put --key colour --value blue", "delete --key colour", "remove-expired -n 7"] {
         let output = scene.run(&format!("--deadline 500ms {line}"));
-        assert!(output.exit_code == Some(1) && output.complaint.contains("specify id:7"), "{output:?}");
+        assert!(
+            output.exit_code == Some(1) && output.complaint.contains("specify id:7"),
+            "{output:?}"
+        );
     }
     assert_eq!(scene.node.writes.count(), 0);
     scene.run("--deadline 2s put -n id:7 --key colour --value blue");

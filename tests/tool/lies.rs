@@ -269,7 +269,11 @@ fn assert_rejected(scene: &Scene, name: &str, line: &str, words: &str) -> ToolOu
     assert_eq!(output.exit_code, REJECTED, "{name}: {line}: {output:?}");
     let begin = "ledger-cli: VERIFICATION FAILED: ";
     assert!(output.complaint.starts_with(begin), "{name}: {line}: {}", output.complaint);
-    assert!(output.complaint.contains(words), "{name}: {line}: not `{words}`: {}", output.complaint);
+    assert!(
+        output.complaint.contains(words),
+        "{name}: {line}: not `{words}`: {}",
+        output.complaint
+    );
     assert_eq!(output.reply, "", "{name}: {line}");
     assert_eq!(scene.remembered(), before, "{name}: {line}");
     output
@@ -301,7 +305,8 @@ async fn fork_evidence_keeps_both_checkpoints() {
     for (name, blocks) in [("a fork of the same length", TIP), ("a longer fork", TIP + 2)] {
         with_vault(forked(blocks)).serve(&scene.node);
         for line in PROVED {
-            let output = assert_rejected(&scene, name, line, "FORK detected in the log of vault 7/9");
+            let output =
+                assert_rejected(&scene, name, line, "FORK detected in the log of vault 7/9");
             let evidence = evidence(&output);
             assert_eq!(evidence.parent().unwrap(), scene.state(), "{line}");
             let [first, second] = convicting(&evidence, &bundle());

@@ -160,7 +160,10 @@ async fn node_cannot_hide_numeric_namespace_name() {
     let not_found = || rejection(Code::NotFound, "NAMESPACE_NOT_FOUND", &[], None);
     scene.node.namespaces_by_name.reply(move |_, _| Err(not_found()));
     let output = scene.run("get -n 7 --key config");
-    assert!(output.exit_code == Some(64) && output.complaint.contains("id:7 or name:7"), "{output:?}");
+    assert!(
+        output.exit_code == Some(64) && output.complaint.contains("id:7 or name:7"),
+        "{output:?}"
+    );
     // If it withholds the proof, the result names the namespace that was read instead.
     scene.node.verified.reply(move |_, request| {
         match format!("{:?}", request.keys).contains("namespace-name/") {
@@ -232,7 +235,10 @@ async fn snapshot_omits_only_vaults_that_are_proved_deleted() {
             true => (0, "vault 7/9 was deleted during the backup"),
             false => (1, "vault 7/9 is not deleted"),
         };
-        assert!(output.exit_code == Some(exit_code) && output.complaint.contains(words), "{output:?}");
+        assert!(
+            output.exit_code == Some(exit_code) && output.complaint.contains(words),
+            "{output:?}"
+        );
     }
 }
 

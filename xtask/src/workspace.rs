@@ -16,9 +16,20 @@ pub const UNIT_TEST_CONFIG: &str = ".cargo/unit-tests.toml";
 pub const ARROWS: &[(&str, &[&str])] = &[
     ("ledger-types", &[]),
     ("ledger-proof", &["ledger-types"]),
-    ("ledger-shard-core", &["ledger-proof", "ledger-types"]),
+    ("ledger-meta-commands", &["ledger-proof", "ledger-types"]),
+    ("ledger-shard-core", &["ledger-meta-commands", "ledger-proof", "ledger-types"]),
     ("ledger-shard", &["ledger-shard-core", "ledger-proof", "ledger-types"]),
-    ("ledger-router", &["ledger-shard", "ledger-proof", "ledger-types"]),
+    ("ledger-router", &["ledger-proof", "ledger-types"]),
+    (
+        "ledger-meta",
+        &[
+            "ledger-meta-commands",
+            "ledger-router",
+            "ledger-shard-core",
+            "ledger-proof",
+            "ledger-types",
+        ],
+    ),
     ("ledger-proto", &["ledger-proof", "ledger-types"]),
     ("ledger-client", &["ledger-proto", "ledger-proof", "ledger-types"]),
     ("ledger-cli", &["ledger-client", "ledger-proto", "ledger-proof", "ledger-types"]),
@@ -27,6 +38,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
         "ledger",
         &[
             "ledger-client",
+            "ledger-meta",
             "ledger-proof",
             "ledger-proto",
             "ledger-router",
@@ -41,6 +53,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
             "ledger-cli",
             "ledger-client",
             "ledger-history",
+            "ledger-meta",
             "ledger-proof",
             "ledger-proto",
             "ledger-shard",
@@ -66,9 +79,19 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ("ledger-browser-verifier", &["ledger-proof", "ledger-types"]),
     (
         "ledger-fuzz-bodies",
-        &["ledger-client", "ledger-proof", "ledger-proto", "ledger-shard-core", "ledger-types"],
+        &[
+            "ledger-client",
+            "ledger-meta-commands",
+            "ledger-proof",
+            "ledger-proto",
+            "ledger-shard-core",
+            "ledger-types",
+        ],
     ),
-    ("ledger-sim", &["ledger-proof", "ledger-router", "ledger-shard-core", "ledger-types"]),
+    (
+        "ledger-sim",
+        &["ledger-meta", "ledger-proof", "ledger-router", "ledger-shard-core", "ledger-types"],
+    ),
     ("xtask", &[]),
     (TEST_SUPPORT, &[]),
 ];

@@ -30,7 +30,10 @@ fn set_up(programs: &[&str]) -> (bool, String) {
 #[test]
 fn setup_lists_all_missing_tools_at_once() {
     let (is_content, output) = set_up(&["cargo"]);
-    assert!(!is_content && output.contains("apt-get install protobuf-compiler g++ make"), "{output}");
+    assert!(
+        !is_content && output.contains("apt-get install protobuf-compiler g++ make"),
+        "{output}"
+    );
     let (is_content, output) = set_up(&["cargo", "protoc", "clang++"]);
     assert!(!is_content && output.contains("apt-get install make\n"), "{output}");
 }

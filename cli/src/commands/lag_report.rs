@@ -76,7 +76,11 @@ fn member(shard: &Shard, node: &Node, replicas: &[Replica]) -> Member {
         leader: shard.leader.clone(),
         node: node.name.clone(),
         behind: progress.map(|follower| follower.lag_entries).or(estimate),
-        last_contact_seconds: if is_in_contact { Some(0) } else { node.last_contact_ms.map(|ms| ms / 1_000) },
+        last_contact_seconds: if is_in_contact {
+            Some(0)
+        } else {
+            node.last_contact_ms.map(|ms| ms / 1_000)
+        },
         activity: activity(own, progress),
     }
 }

@@ -83,7 +83,8 @@ fn row(node: &Node) -> Vec<String> {
         node.leaders.to_string(),
         disk.unwrap_or_default(),
         writes.unwrap_or_else(|| "?".to_owned()),
-        node.last_contact_ms.map_or_else(|| "not yet".to_owned(), |ms| format!("{} s ago", ms / 1_000)),
+        node.last_contact_ms
+            .map_or_else(|| "not yet".to_owned(), |ms| format!("{} s ago", ms / 1_000)),
     ]
 }
 

@@ -7,7 +7,7 @@ use ledger_types::{Operation, VaultRef};
 use super::Client;
 use crate::error::ClientError;
 use crate::pipeline::{PipelineOptions, WritePipeline};
-use crate::transaction::{WriteAck, replied, batch_ack, batch_request, write_ack, write_request};
+use crate::transaction::{WriteAck, batch_ack, batch_request, replied, write_ack, write_request};
 use crate::transport::progress::CallKind;
 
 impl Client {

@@ -216,7 +216,9 @@ async fn serve(guard: LinkGuard, shared: Arc<PipelineState>, node: Arc<Node>) {
                     shared.dispatch(entry);
                 }
             }
-            Err(StreamError::Rejected) => shared.fall_back_to_unary(sent.into_iter().chain(waiting)),
+            Err(StreamError::Rejected) => {
+                shared.fall_back_to_unary(sent.into_iter().chain(waiting))
+            }
             Err(StreamError::Failed(status)) => {
                 for entry in sent {
                     shared.failed(entry, &node, Failure::from_status(&status));

@@ -78,7 +78,9 @@ impl Failure {
     /// The failure of another request on the same stream that had not been sent when the stream ended.
     pub(crate) fn before_sending(&self) -> Failure {
         match self {
-            Failure::Rejected(error) if !self.may_have_happened() => Failure::Rejected(error.clone()),
+            Failure::Rejected(error) if !self.may_have_happened() => {
+                Failure::Rejected(error.clone())
+            }
             Failure::NotConnected(message) | Failure::Broken(message) => {
                 Failure::NotConnected(message.clone())
             }

@@ -7,7 +7,7 @@ use std::fmt;
 use std::path::Path;
 
 use ledger_proto::convert::ids::{CLIENT_SECRET, GUARD_LEN, guarded_client};
-use ledger_types::limits::{RESPONSE_BYTES_MAX, CLIENT_ID_BYTES_MAX};
+use ledger_types::limits::{CLIENT_ID_BYTES_MAX, RESPONSE_BYTES_MAX};
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 
 use crate::config::{ClientConfig, ClientGuard};

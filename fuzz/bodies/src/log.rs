@@ -1,5 +1,6 @@
 //! Content of the replicated log and of blocks: entries, their commands, transactions.
 
+use ledger_meta_commands::SystemCommand;
 use ledger_proof::Transaction;
 use ledger_shard_core::command::WriteCommand;
 use ledger_shard_core::command::adopt_vault::AdoptVault;
@@ -11,7 +12,6 @@ use ledger_shard_core::command::release_vault::ReleaseVault;
 use ledger_shard_core::command::restore_blocks::RestoreBlocks;
 use ledger_shard_core::command::seal_vault::SealVault;
 use ledger_shard_core::command::set_retention::SetRetention;
-use ledger_shard_core::command::system::SystemCommand;
 use ledger_shard_core::command::{CommandKind, check_entry_data};
 use ledger_shard_core::entry::{Command, EntryBuilder, EntryData, FEATURE_LEVEL, proposal_time_ns};
 

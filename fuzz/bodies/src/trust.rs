@@ -50,7 +50,8 @@ pub(crate) fn sample_signers() -> Vec<KnownSigner> {
 pub(crate) fn genesis(input: &[u8]) -> DecodeOutcome {
     let outcome = canonical(input, GenesisPromise::decode, GenesisPromise::encode);
     if let Ok(genesis) = GenesisPromise::decode(input) {
-        let numbers = genesis.numbered().map(|(node, _, initial_member)| (Some(node), initial_member.store));
+        let numbers =
+            genesis.numbered().map(|(node, _, initial_member)| (Some(node), initial_member.store));
         for (node, store) in numbers {
             assert_eq!(
                 genesis.node_of(store),

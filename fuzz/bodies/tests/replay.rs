@@ -5,7 +5,7 @@
 //!
 //! The files are the output of earlier encoders and the fuzzer's findings. They are never regenerated.
 
-#[path = "replay/damage.rs"]
+#[path = "replay/corruption.rs"]
 mod corruption;
 #[path = "replay/ends.rs"]
 mod ends;

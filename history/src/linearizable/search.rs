@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::record::{Reply, Call, Operation, Outcome};
+use crate::record::{Call, Operation, Outcome, Reply};
 
 /// What a register holds: [`ABSENT`], [`UNSEEN`] or the number of a value.
 type RegisterValue = u32;

@@ -2,7 +2,7 @@
 
 use ledger_types::{NamespaceId, VaultId, VaultRef};
 
-use super::{Reply, Call, Operation, Outcome};
+use super::{Call, Operation, Outcome, Reply};
 
 /// The vault of all operations.
 pub(crate) const VAULT: VaultRef = VaultRef { namespace: NamespaceId(1), vault: VaultId(2) };

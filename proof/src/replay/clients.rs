@@ -39,7 +39,11 @@ impl Clients {
             findings.push(FindingKind::Sequence { client: name.clone(), expected, found });
         }
         if let Some(requested) = requested.filter(|requested| *requested != found) {
-            findings.push(FindingKind::SequenceRequested { client: name.clone(), requested, found });
+            findings.push(FindingKind::SequenceRequested {
+                client: name.clone(),
+                requested,
+                found,
+            });
         }
         if client.is_keyed != is_keyed {
             findings.push(FindingKind::ContractMixed { client: name.clone() });

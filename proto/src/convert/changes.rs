@@ -254,7 +254,8 @@ mod tests {
 
     #[test]
     fn selection_rejects_invalid_filters() {
-        let rejected = |filter| ChangeSelection::new(vec![filter], false).expect_err("a bad filter");
+        let rejected =
+            |filter| ChangeSelection::new(vec![filter], false).expect_err("a bad filter");
         let nothing = v1::ChangeFilter { of: None, relation: Some("viewer".to_owned()) };
         assert_eq!(rejected(nothing).field(), "filters[0].of");
         let error = rejected(filter(Of::EntityPrefix("a".to_owned()), Some("viewer")));

@@ -300,7 +300,10 @@ mod tests {
         assert!(!reported(&mut received(3, &[]), 1_000, 0).1, "nobody was heard");
         let (ahead_ms, is_agreed) = reported(&mut received(5, &[0]), 1_000, day_ms);
         assert!(ahead_ms.abs() <= 5 && !is_agreed, "too few were, and one is wrong");
-        assert!(!reported(&mut received(3, &[-day_ms, day_ms, 9 * day_ms]), 1_000, 0).1, "all differ");
+        assert!(
+            !reported(&mut received(3, &[-day_ms, day_ms, 9 * day_ms]), 1_000, 0).1,
+            "all differ"
+        );
         assert_eq!(reported(&mut received(1, &[]), 1_000, day_ms), (day_ms, true), "a node alone");
         // Right after a start, before the node knows its shards, its own clock must not count as agreed on.
         let mut clock = received(MEMBERS_UNKNOWN, &[]);

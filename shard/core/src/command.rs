@@ -28,9 +28,10 @@ mod restore_rules;
 pub(crate) mod result;
 pub mod seal_vault;
 pub mod set_retention;
-pub mod system;
+pub(crate) mod system;
 mod write;
 
+use ledger_meta_commands::{PUBLIC_ID_MAX, SystemCommand};
 use ledger_proof::EntryPosition;
 use ledger_proof::encoding::DecodeError;
 use ledger_types::{OwnerEpoch, ShardId, VaultRef};
@@ -143,7 +144,7 @@ impl Scope {
         match vault.namespace == VaultRef::SYSTEM.namespace {
             true => self.system && (shard, vault) == (ShardId::SYSTEM, VaultRef::SYSTEM),
             // Higher IDs are never assigned, and the key range of the highest vault has no end.
-            false => self.data && vault.namespace.0 <= system::PUBLIC_ID_MAX,
+            false => self.data && vault.namespace.0 <= PUBLIC_ID_MAX,
         }
     }
 }
@@ -270,7 +271,7 @@ command_table! {
     /// Creates a vault's genesis block.
     2 => InitVault(init_vault::InitVault),
     /// Changes `_system`; shard 0 only.
-    3 => System(system::SystemCommand),
+    3 => System(SystemCommand),
     /// Records a signed checkpoint of a vault's log.
     4 => RecordCheckpoint(record_checkpoint::RecordCheckpoint),
     /// Seals a deleted vault.

@@ -10,23 +10,15 @@
 //! An entry's checksum is the CRC-32 of `shard u64 ‖ index u64 ‖ term u64 ‖ kind u8 ‖ data`. It is stored beside the
 //! entry's data, not in it, so that builds without checksums can ignore it.
 
+pub use ledger_meta_commands::feature_level::{
+    ELASTIC_LEVEL, FEATURE_LEVEL, FEATURE_LEVEL_MIN, TIME_LEVEL,
+};
 use ledger_proof::BlockHeader;
 use ledger_proof::encoding::{DecodeError, Reader};
 use ledger_types::{OwnerEpoch, ReplicaId, ShardId, VaultRef};
 
 /// Version byte of entry data.
 const ENTRY_VERSION: u8 = 1;
-/// The highest feature level that this build supports.
-pub const FEATURE_LEVEL: u16 = ELASTIC_LEVEL;
-/// The lowest feature level of a cluster, even if its metadata has a lower one: every build that can be in a cluster
-/// with this one supports it. Entries of lower levels are still applied, but no longer proposed.
-pub const FEATURE_LEVEL_MIN: u16 = TIME_LEVEL;
-/// The feature level from which a vault's time can be corrected, idempotency keys age by blocks as well as by time, and
-/// deleting an expired entity is reported as such.
-pub(crate) const TIME_LEVEL: u16 = 2;
-/// The feature level that enables elasticity: changing several members of a shard at once, moving vaults between
-/// shards, spreading new vaults over several shards, and restoring vaults from snapshots.
-pub const ELASTIC_LEVEL: u16 = 3;
 /// Flag: no majority of clocks agreed on the entry's time.
 const FLAG_TIME_NOT_AGREED: u16 = 0x0100;
 /// Flag: the entry's time is an unconfirmed estimate. Supported from [`ELASTIC_LEVEL`] on.

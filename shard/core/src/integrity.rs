@@ -106,7 +106,7 @@ pub enum CheckError {
 
 /// Why rows from another node are rejected.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Rejection {
+pub enum VerifyFailure {
     /// The rows are inconsistent.
     Issue(Issue),
     /// A local read error, which does not imply that the rows are invalid.
@@ -154,13 +154,13 @@ pub fn verify(
     view: &dyn StateView,
     vault: VaultRef,
     row: &VaultRow,
-) -> Result<RowCounts, Rejection> {
+) -> Result<RowCounts, VerifyFailure> {
     let mut check = Check::new(view, vault, row, Extent::Rows, &|| true);
     check.issues_max = 1;
     match check.run() {
         Ok(()) => Ok(check.counts),
-        Err(Halt::Fault(fault)) => Err(Rejection::Read(fault)),
-        Err(_) => Err(Rejection::Issue(check.issues.remove(0))),
+        Err(Halt::Fault(fault)) => Err(VerifyFailure::Read(fault)),
+        Err(_) => Err(VerifyFailure::Issue(check.issues.remove(0))),
     }
 }
 

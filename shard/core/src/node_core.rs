@@ -106,11 +106,15 @@ impl NodeCore {
             },
             Input::Read { shard, token, deadline_ms } => match self.visit(shard) {
                 Some(replica) => replica.read(token, deadline_ms),
-                None => effects.reads.push(ReadResponse { token, result: Err(Rejection::NoReplica) }),
+                None => {
+                    effects.reads.push(ReadResponse { token, result: Err(Rejection::NoReplica) })
+                }
             },
             Input::AwaitApplied { shard, token, index } => match self.visit(shard) {
                 Some(replica) => replica.await_applied(token, index),
-                None => effects.reads.push(ReadResponse { token, result: Err(Rejection::NoReplica) }),
+                None => {
+                    effects.reads.push(ReadResponse { token, result: Err(Rejection::NoReplica) })
+                }
             },
             Input::Message { from, message } => self.message(from, now, &message, effects),
             Input::Persisted { shard, ready } => self.started(shard).persisted(ready, effects),

@@ -96,7 +96,8 @@ impl Peers {
 
     /// True if the node is live and has not restarted since it sent this boot counter.
     pub(crate) fn is_running(&self, node: NodeId, boot_counter: u64) -> bool {
-        let peer = self.peers.get(&node).filter(|peer| peer.ticks_since_contact < self.timeout_ticks);
+        let peer =
+            self.peers.get(&node).filter(|peer| peer.ticks_since_contact < self.timeout_ticks);
         peer.is_some_and(|peer| peer.boot_counter == Some(boot_counter))
     }
 

@@ -214,7 +214,9 @@ impl RaftReplica {
         match decoded.get_msg_type() {
             // A corrupt replica would transfer leadership back immediately. A new leader that is leaving its shard
             // would then retry the transfer each time, before it learns of the corruption.
-            MessageType::MsgTimeoutNow if self.corruption.is_some() || self.is_voting_suspended() => {
+            MessageType::MsgTimeoutNow
+                if self.corruption.is_some() || self.is_voting_suspended() =>
+            {
                 return;
             }
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote

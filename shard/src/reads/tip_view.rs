@@ -64,11 +64,7 @@ impl StateReader {
     ) -> Result<T, QueryError> {
         let reply = self.tip_view(vault).and_then(|view| {
             let reply = query(&view);
-            if self.store.tips().is_current(vault, &view.tip) {
-                reply
-            } else {
-                query(&self.view())
-            }
+            if self.store.tips().is_current(vault, &view.tip) { reply } else { query(&self.view()) }
         });
         self.seen(vault, reply)
     }

@@ -1,7 +1,7 @@
 //! Snapshot tests between real databases: a source shard with several vaults, and an empty replica.
 
-mod crash;
 mod corruption;
+mod crash;
 mod destruction;
 mod large;
 mod receiving;

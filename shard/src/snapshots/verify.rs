@@ -8,7 +8,7 @@ use std::path::Path;
 
 use ledger_proof::ReadFault;
 use ledger_proof::encoding::DecodeError;
-use ledger_shard_core::integrity::{self, Rejection, RowCounts};
+use ledger_shard_core::integrity::{self, RowCounts, VerifyFailure};
 use ledger_shard_core::rows::{
     OwnedRow, OwnedState, ShardRow, VAULT_FAMILIES, VaultRow, VaultStatus, owned_rows_range,
     shard_row_key, split_vault_row_key, vault_rows_range,
@@ -117,8 +117,8 @@ impl Check<'_> {
         }
         let counts =
             integrity::verify(self.rows, vault, row).map_err(|rejection| match rejection {
-                Rejection::Issue(issue) => VerifyError::Vault { vault, issue }.into(),
-                Rejection::Read(fault) => SnapshotError::Read(fault),
+                VerifyFailure::Issue(issue) => VerifyError::Vault { vault, issue }.into(),
+                VerifyFailure::Read(fault) => SnapshotError::Read(fault),
             })?;
         for (counted, count) in self.counted.iter_mut().zip(counts) {
             *counted += count;

@@ -6,11 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ledger_meta::commands::{SystemRejection, SystemResult};
 use ledger_proof::transaction::{AppliedOperation, Transaction};
 use ledger_shard_core::apply::{CommandResult, ConditionFailure, NewBlock};
 use ledger_shard_core::command::WriteResult;
 use ledger_shard_core::command::record_checkpoint::CheckpointRejection;
-use ledger_shard_core::command::system::{SystemRejection, SystemResult};
 use ledger_shard_core::rows::{block_body_key, decode_body};
 use ledger_shard_core::view::{Family, RowWrite};
 use ledger_types::{Condition, Digest, Operation, Outcome, VaultRef};
@@ -196,7 +196,9 @@ impl Checker {
         end.is_purged |= *result == CommandResult::VaultPurged;
         match is_right {
             true => Ok(()),
-            false => Err(format!("{:?} of {} reported {result:?}", requested.ending, requested.vault)),
+            false => {
+                Err(format!("{:?} of {} reported {result:?}", requested.ending, requested.vault))
+            }
         }
     }
 
@@ -332,9 +334,9 @@ impl Checker {
                 }
                 namespace.0
             }
-            CommandResult::System(SystemResult::Rejected(SystemRejection::NamespaceNameTaken {
-                namespace,
-            })) if requested.may_be_logged => namespace.0,
+            CommandResult::System(SystemResult::Rejected(
+                SystemRejection::NamespaceNameTaken { namespace },
+            )) if requested.may_be_logged => namespace.0,
             CommandResult::CheckpointRecorded if is_checkpoint && !requests_beyond(id) => {
                 return Ok(());
             }
@@ -384,8 +386,8 @@ fn apply_transaction(
 ) -> Result<(), String> {
     let number = transaction.actor.strip_prefix("request").and_then(|number| number.parse().ok());
     let requested = number.and_then(|number: usize| requests.get_mut(number));
-    let requested =
-        requested.ok_or_else(|| format!("transaction from unknown actor {:?}", transaction.actor))?;
+    let requested = requested
+        .ok_or_else(|| format!("transaction from unknown actor {:?}", transaction.actor))?;
     if let Some(before) = requested.placed {
         return Err(format!("{} is at {before:?} and at {place:?}", transaction.actor));
     }

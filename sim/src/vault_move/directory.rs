@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use ledger_meta::commands::EntityView;
+use ledger_meta::commands::relocation::{RELOCATION_PREFIX, RelocationEntity};
+use ledger_meta::commands::vault_move::{VAULT_MOVE_PREFIX, VaultMoveEntity};
 use ledger_proof::ReadFault;
 use ledger_proof::system_entity::{SystemEntity, VaultEntity, vault_key};
-use ledger_shard_core::command::system::EntityView;
-use ledger_shard_core::command::system::vault_move::{VAULT_MOVE_PREFIX, VaultMoveEntity};
-use ledger_shard_core::command::system::relocation::{RELOCATION_PREFIX, RelocationEntity};
 use ledger_shard_core::query::{self, Entity, EntityQuery, PageLimits, QueryError};
 use ledger_types::{ShardId, VaultRef};
 

@@ -6,13 +6,11 @@
 
 use std::collections::BTreeMap;
 
+use ledger_meta::commands::vault_move::{MovingVault, VaultMoveDecision, VaultMoveEntity};
+use ledger_meta::commands::{DecideVaultMove, EndVaultMove, SystemCommand};
 use ledger_shard_core::command::CommandKind;
 use ledger_shard_core::command::adopt_vault::{AdoptVault, ReleasedTip};
 use ledger_shard_core::command::release_vault::ReleaseVault;
-use ledger_shard_core::command::system::vault_move::{
-    MovingVault, VaultMoveDecision, VaultMoveEntity,
-};
-use ledger_shard_core::command::system::{DecideVaultMove, EndVaultMove, SystemCommand};
 use ledger_shard_core::effects::Role;
 use ledger_shard_core::query::{self, QueryError};
 use ledger_types::ShardId;

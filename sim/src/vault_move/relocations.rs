@@ -4,11 +4,9 @@
 //! shard with its neighbor, like the planner. The simulated `_system` knows only which shards are colocated, not their
 //! members, so a command is held back until the actual members match.
 
+use ledger_meta::commands::relocation::{RelocationEntity, RelocationStep};
+use ledger_meta::commands::{ChangeReplicas, EndRelocation, FinishChange, SystemCommand};
 use ledger_proof::system_entity::{ShardEntity, shard_key};
-use ledger_shard_core::command::system::relocation::{RelocationEntity, RelocationStep};
-use ledger_shard_core::command::system::{
-    ChangeReplicas, EndRelocation, FinishChange, SystemCommand,
-};
 use ledger_shard_core::query;
 use ledger_shard_core::rows::split_vault_row_key;
 use ledger_shard_core::view::Family;

@@ -5,12 +5,12 @@
 
 use std::time::Duration;
 
+use ledger_meta::commands::{DeleteNamespace, DeleteVault, SystemCommand, SystemResult};
 use ledger_proof::system_entity::VaultState;
 use ledger_proto::convert::{ids, times};
 use ledger_proto::method;
 use ledger_proto::v1;
 use ledger_router::VaultLookup;
-use ledger_shard::{DeleteNamespace, DeleteVault, SystemCommand, SystemResult};
 use ledger_types::{VaultId, VaultRef};
 use tonic::{Request, Response};
 

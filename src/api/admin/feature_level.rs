@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
+use ledger_meta::commands::{RaiseFeatureLevel, SystemCommand, SystemResult};
 use ledger_proof::system_entity::NodeEntity;
 use ledger_proto::method;
 use ledger_proto::v1;
-use ledger_shard::{RaiseFeatureLevel, SystemCommand, SystemResult};
 use ledger_types::VaultRef;
 use tokio::task::JoinSet;
 use tonic::{Request, Response};

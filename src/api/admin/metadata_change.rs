@@ -2,8 +2,9 @@
 //!
 //! A rejection without its own mapping is reported as transient.
 
-use ledger_router::planner::PlanBlocker;
-use ledger_shard::{CommandKind, CommandResult, SystemCommand, SystemRejection, SystemResult};
+use ledger_meta::commands::{SystemCommand, SystemRejection, SystemResult};
+use ledger_meta::planner::PlanBlocker;
+use ledger_shard::{CommandKind, CommandResult};
 
 use crate::error::Failure;
 use crate::routing::{Call, Owner};
@@ -41,7 +42,9 @@ fn rejected(rejection: SystemRejection) -> Failure {
         SystemRejection::NoGrant
         | SystemRejection::NoAdmin
         | SystemRejection::TooManyGrants { .. } => Failure::AccessRejected(rejection.to_string()),
-        SystemRejection::LogEpochTooHigh { .. } => Failure::field("log_epoch", rejection.to_string()),
+        SystemRejection::LogEpochTooHigh { .. } => {
+            Failure::field("log_epoch", rejection.to_string())
+        }
         SystemRejection::TooManyChanges { .. } => Failure::field("request", rejection.to_string()),
         SystemRejection::IdsExhausted => Failure::Internal("all IDs are exhausted"),
         _ => Failure::not_ready(rejection.to_string()),

@@ -4,13 +4,13 @@
 
 use std::sync::Arc;
 
+use ledger_meta::commands::{CreateNamespace, SystemCommand, SystemResult};
 use ledger_proof::system_entity::{NamespaceEntity, NamespaceState};
 use ledger_proto::convert::{ids, reads, times};
 use ledger_proto::method;
 use ledger_proto::v1;
 use ledger_proto::v1::get_namespace_request::Lookup;
 use ledger_router::{Reach, VaultLookup};
-use ledger_shard::{CreateNamespace, SystemCommand, SystemResult};
 use ledger_types::{NamespaceId, ShardId, VaultRef};
 use tonic::{Request, Response};
 

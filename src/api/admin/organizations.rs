@@ -6,17 +6,17 @@
 
 use std::time::Duration;
 
+use ledger_meta::commands::Retention;
+use ledger_meta::commands::{
+    CreateNamespace, CreateNamespaceAs, RenameNamespace, SystemCommand, SystemResult,
+};
 use ledger_proto::convert::ids;
 use ledger_proto::convert::organizations::{NewOrganization, organization};
 use ledger_proto::v1::get_namespace_request::Lookup;
 use ledger_proto::v1::organization_service_server::OrganizationService;
 use ledger_proto::v1::vault_service_server::VaultService;
 use ledger_proto::{method, v1};
-use ledger_shard::system::Retention;
-use ledger_shard::{
-    CommandKind, CommandResult, CreateNamespace, CreateNamespaceAs, RenameNamespace, SetRetention,
-    SystemCommand, SystemResult,
-};
+use ledger_shard::{CommandKind, CommandResult, SetRetention};
 use ledger_types::{NamespaceId, VaultId, VaultRef};
 use tonic::{Request, Response, Status};
 

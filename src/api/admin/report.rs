@@ -8,10 +8,10 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ledger_meta::readiness::ReplicaProgress;
 use ledger_proof::system_entity::{ReplicaRole as EntityRole, ShardEntity, ShardReplica};
 use ledger_proto::convert::reads;
 use ledger_proto::v1;
-use ledger_router::readiness::ReplicaProgress;
 use ledger_shard::{ConfState, DiskRoom, MemberProgress, ReplicaStatus, Role, SnapshotPhase};
 use ledger_types::{ClusterId, NodeId, ShardId};
 use tokio::net::TcpStream;

@@ -3,16 +3,14 @@
 //! Blocks are validated before they are proposed. A restore cannot overwrite a vault that is in use: the state machine
 //! rejects anything but the next block of the vault's own chain.
 
+use ledger_meta::commands::Retention;
+use ledger_meta::commands::{RestoreVault, SystemCommand, SystemResult};
 use ledger_proof::system_entity::RetentionMode;
 use ledger_proto::convert::ids;
 use ledger_proto::method;
 use ledger_proto::v1;
 use ledger_router::VaultLookup;
-use ledger_shard::system::Retention;
-use ledger_shard::{
-    CommandKind, CommandResult, FinishRestore, RestoreBlocks, RestoreProgress, RestoreVault,
-    SystemCommand, SystemResult,
-};
+use ledger_shard::{CommandKind, CommandResult, FinishRestore, RestoreBlocks, RestoreProgress};
 use ledger_types::VaultRef;
 use tonic::{Request, Response};
 

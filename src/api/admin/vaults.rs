@@ -2,6 +2,9 @@
 //!
 //! Vaults are only created by `_system` commands.
 
+use ledger_meta::commands::Retention;
+use ledger_meta::commands::entity::{REPLICATION_FACTOR_KEY, SettingEntity};
+use ledger_meta::commands::{CreateVault, SystemCommand, SystemResult};
 use ledger_proof::BlockHeader;
 use ledger_proof::system_entity::{
     NamespaceState, RetentionMode, SystemEntity as _, VaultEntity, VaultState,
@@ -11,9 +14,7 @@ use ledger_proto::convert::{Consistency, ids, reads};
 use ledger_proto::{method, v1};
 use ledger_router::{Reach, VaultLookup};
 use ledger_shard::query::PAGE_ROWS_MAX;
-use ledger_shard::system::Retention;
-use ledger_shard::system::entity::{REPLICATION_FACTOR_KEY, SettingEntity};
-use ledger_shard::{CreateVault, QueryError, SystemCommand, SystemResult, VaultRow, VaultStatus};
+use ledger_shard::{QueryError, VaultRow, VaultStatus};
 use ledger_types::limits::PAGE_ITEMS_MAX;
 use ledger_types::{NamespaceId, NodeId, ShardId, VaultId, VaultRef};
 use prost::Message as _;

@@ -5,10 +5,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ledger_meta::commands::relocation::RelocationEntity;
+use ledger_meta::commands::{BeginRelocation, EndRelocation};
+use ledger_meta::commands::{SystemCommand, SystemResult};
 use ledger_proto::v1;
-use ledger_shard::system::relocation::RelocationEntity;
-use ledger_shard::system::{BeginRelocation, EndRelocation};
-use ledger_shard::{SystemCommand, SystemResult};
 use ledger_types::{NodeId, OwnerEpoch, ShardId, VaultRef};
 
 use super::{Located, Wanted, change, close, move_response, rejected};

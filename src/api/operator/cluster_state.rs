@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ledger_meta::planner::{DryRun, PlanRequest, ReplicaChange, check_nodes, dry_run};
 use ledger_proof::system_entity::{NodeEntity, NodeState, ReplicaRole, ShardEntity, ShardReplica};
 use ledger_proto::v1;
-use ledger_router::planner::{DryRun, PlanRequest, ReplicaChange, check_nodes, dry_run};
 use ledger_types::limits::PAGE_ITEMS_MAX;
 use ledger_types::{NodeId, ShardId, VaultRef};
 

@@ -5,11 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ledger_meta::commands::SystemCommand;
+use ledger_meta::commands::{Keeper, RecoverQuorum};
+use ledger_meta::planner::PlanBlocker;
 use ledger_proto::method;
 use ledger_proto::v1;
-use ledger_router::planner::PlanBlocker;
-use ledger_shard::system::{Keeper, RecoverQuorum};
-use ledger_shard::{SystemCommand, VaultRow};
+use ledger_shard::VaultRow;
 use ledger_types::{NodeId, ShardId, VaultRef};
 use tokio::time::timeout;
 use tonic::{Request, Response};

@@ -83,7 +83,8 @@ impl Api {
             find(block, requested.transaction)
         })?;
         let signed = self.checkpoint_covering(call, owner, size_min).await?;
-        let (header, _) = reader.block_header(requested.vault, requested.height).map_err(query_failure)?;
+        let (header, _) =
+            reader.block_header(requested.vault, requested.height).map_err(query_failure)?;
         let size = signed.state.size;
         let header_path =
             reader.inclusion(requested.vault, requested.height, size).map_err(query_failure)?;

@@ -147,8 +147,11 @@ impl Api {
         fresh: Consistency,
     ) -> Result<v1::VerifiedGetResponse, Failure> {
         let row = call.owned_row(owner)?;
-        if requested.known_size.is_some_and(|size| size > row.log_size) || requested.height > row.height {
-            self.wait_for_size(call, owner, covering_size(requested.height, requested.known_size)).await?;
+        if requested.known_size.is_some_and(|size| size > row.log_size)
+            || requested.height > row.height
+        {
+            self.wait_for_size(call, owner, covering_size(requested.height, requested.known_size))
+                .await?;
         }
         if fresh == Consistency::Linearizable {
             call.fresh_row(owner, fresh).await?;
@@ -157,7 +160,8 @@ impl Api {
             Some(proved) => proved,
             None => self.prove_queued(call, owner, &requested.keys, Signature::Recent).await?,
         };
-        let growth = call.consistency_proof(requested.vault, requested.known_size, proved.tip.log_size)?;
+        let growth =
+            call.consistency_proof(requested.vault, requested.known_size, proved.tip.log_size)?;
         package(proved, growth)
     }
 
@@ -174,7 +178,8 @@ impl Api {
         call.check_kept(owner, requested.height)?;
         let size_min = covering_size(requested.height, requested.known_size);
         let signed = self.checkpoint_covering(call, owner, size_min).await?;
-        let sizes = LogSizes { log_size: Some(signed.state.size), known_size: requested.known_size };
+        let sizes =
+            LogSizes { log_size: Some(signed.state.size), known_size: requested.known_size };
         let reader = &call.context.reader;
         let prove = || reader.prove_at(requested.vault, requested.height, &requested.keys, sizes);
         let work = || tokio::task::block_in_place(prove).map_err(query_failure);

@@ -180,7 +180,9 @@ fn page(proof: ListProof, values: Vec<Option<Vec<u8>>>, is_later: bool) -> ListP
 mod tests {
     use super::*;
 
-    fn requested(change: impl Fn(&mut v1::VerifiedListRequest)) -> Result<VerifiedListQuery, Failure> {
+    fn requested(
+        change: impl Fn(&mut v1::VerifiedListRequest),
+    ) -> Result<VerifiedListQuery, Failure> {
         let list = ListSelector::Resource { resource: "doc:1".to_owned(), relation: None };
         let mut request = v1::VerifiedListRequest {
             namespace_id: Some(v1::NamespaceId { id: 1 }),

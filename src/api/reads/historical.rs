@@ -114,7 +114,8 @@ impl Api {
         let (call, message) = Call::begin(&self.slot, request)?;
         let vault = ids::vault_ref(message.namespace_id, message.vault_id)?;
         let after = headers_after(message.include_chain_proof, message.trusted_height)?;
-        let requested = HistoricalReadQuery::new(vault, message.key.clone(), message.at_height, after)?;
+        let requested =
+            HistoricalReadQuery::new(vault, message.key.clone(), message.at_height, after)?;
         let local = |_: &VaultRow, _: &v1::VerifiedReadRequest| {
             let found = blocking(usize::MAX, || requested.find(&call))?;
             Ok(v1::VerifiedReadResponse {

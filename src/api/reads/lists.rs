@@ -100,13 +100,15 @@ impl Api {
             cursor: self.cursor(&call, &query, &message.page_token)?,
         };
         let local = |_: &VaultRow, message: &v1::ListEntitiesRequest| {
-            let (page, time_s) = blocking(requested.items_max, || entity_page(&call, &requested, message))?;
+            let (page, time_s) =
+                blocking(requested.items_max, || entity_page(&call, &requested, message))?;
             let next_page_token = self.token(&call, &query, &page, time_s);
             let entities = page.items.into_iter().map(wire_entity).collect();
             Ok(v1::ListEntitiesResponse { entities, block_height: page.height, next_page_token })
         };
         let absent = v1::ListEntitiesResponse::default();
-        let target = ReadTarget::or_empty(vault, requested.freshness(), absent).at(requested.height());
+        let target =
+            ReadTarget::or_empty(vault, requested.freshness(), absent).at(requested.height());
         call.read(method::LIST_ENTITIES, target, message, local).await
     }
 
@@ -145,7 +147,8 @@ impl Api {
             })
         };
         let absent = v1::ListRelationshipsResponse::default();
-        let target = ReadTarget::or_empty(vault, requested.freshness(), absent).at(requested.height());
+        let target =
+            ReadTarget::or_empty(vault, requested.freshness(), absent).at(requested.height());
         call.read(method::LIST_RELATIONSHIPS, target, message, local).await
     }
 
@@ -176,7 +179,8 @@ impl Api {
             Ok(v1::ListResourcesResponse { resources, block_height, next_page_token })
         };
         let absent = v1::ListResourcesResponse::default();
-        let target = ReadTarget::or_empty(vault, requested.freshness(), absent).at(requested.height());
+        let target =
+            ReadTarget::or_empty(vault, requested.freshness(), absent).at(requested.height());
         call.read(method::LIST_RESOURCES, target, message, local).await
     }
 }
@@ -192,7 +196,9 @@ fn entity_page(
     let failed = query_failure;
     let time_s = match &requested.cursor {
         Some(cursor) => cursor.time_seconds,
-        None => reader.read_time_s(vault, requested.at_height, expiry_time_ns(call)).map_err(failed)?,
+        None => {
+            reader.read_time_s(vault, requested.at_height, expiry_time_ns(call)).map_err(failed)?
+        }
     };
     let query = EntityQuery {
         vault,

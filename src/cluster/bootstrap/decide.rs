@@ -15,7 +15,7 @@
 
 use ledger_types::ClusterId;
 
-use crate::membership::{InitialMember, GenesisPromise};
+use crate::membership::{GenesisPromise, InitialMember};
 
 /// A peer's response to a probe.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -135,7 +135,8 @@ fn must_withdraw(view: &BootstrapView, promise: &GenesisPromise) -> bool {
     let rank = |one: &GenesisPromise| (one.proposer().name.clone(), one.cluster());
     view.peers.iter().any(|peer| {
         let replaced = promise.initial_members().iter().any(|initial_member| {
-            initial_member.name == peer.initial_member.name && *initial_member != peer_as_promised(peer, initial_member)
+            initial_member.name == peer.initial_member.name
+                && *initial_member != peer_as_promised(peer, initial_member)
         });
         let is_initial_member = promise.node_of(peer.initial_member.store).is_some();
         let yields = is_initial_member
@@ -178,13 +179,20 @@ fn step_alone(view: &BootstrapView) -> Step {
     if !initial_members.iter().any(|(initial_member, _)| initial_member.store == view.me.store) {
         return Step::Wait(WaitReason::Cluster);
     }
-    if let Some((initial_member, expect)) = initial_members.iter().find(|(_, expect)| *expect != view.expect) {
-        return Step::Wait(WaitReason::OtherExpect { name: initial_member.name.clone(), expect: *expect });
+    if let Some((initial_member, expect)) =
+        initial_members.iter().find(|(_, expect)| *expect != view.expect)
+    {
+        return Step::Wait(WaitReason::OtherExpect {
+            name: initial_member.name.clone(),
+            expect: *expect,
+        });
     }
     if initial_members[0].0.store != view.me.store {
         return Step::Wait(WaitReason::Proposer { name: initial_members[0].0.name.clone() });
     }
-    Step::Propose(initial_members.iter().map(|(initial_member, _)| (*initial_member).clone()).collect())
+    Step::Propose(
+        initial_members.iter().map(|(initial_member, _)| (*initial_member).clone()).collect(),
+    )
 }
 
 /// True if every other possible choice of initial members intersects this one: either all listed nodes responded, so

@@ -24,8 +24,8 @@ use crate::membership::promises::BootstrapState;
 use crate::membership::proof::{Purpose, Statement, draw_challenge};
 use crate::membership::record::Voter;
 use crate::membership::{
-    InitialMember, GenesisPromise, MESSAGE_BYTES_MAX, Membership, PeerResolver, PeerState, is_majority,
-    still_alive_timeout, wire_initial_member,
+    GenesisPromise, InitialMember, MESSAGE_BYTES_MAX, Membership, PeerResolver, PeerState,
+    is_majority, still_alive_timeout, wire_initial_member,
 };
 use crate::transport::channels::endpoint;
 use crate::transport::send_handshake;
@@ -124,7 +124,8 @@ impl Peers {
             };
             let request = request.clone();
             let state = self.state.clone();
-            requested.spawn(async move { (address, query_one(&state, &mut client, request).await) });
+            requested
+                .spawn(async move { (address, query_one(&state, &mut client, request).await) });
         }
         for (address, response) in requested.join_all().await {
             match response {
@@ -221,13 +222,18 @@ impl Peers {
         unanswered: &[String],
     ) -> usize {
         let own = self.state.local().store;
-        let others = promise.initial_members().iter().skip(1).filter(|initial_member| initial_member.store != own);
+        let others = promise
+            .initial_members()
+            .iter()
+            .skip(1)
+            .filter(|initial_member| initial_member.store != own);
         let is_unresponsive = |initial_member: &&InitialMember| {
             let may_be_there = match self.settings.peers {
                 PeerSource::Listed(_) => unanswered.contains(&initial_member.address),
                 PeerSource::Service(_) => !unanswered.is_empty(),
             };
-            may_be_there && !peers.iter().any(|peer| peer.initial_member.store == initial_member.store)
+            may_be_there
+                && !peers.iter().any(|peer| peer.initial_member.store == initial_member.store)
         };
         others.filter(is_unresponsive).count()
     }
@@ -243,7 +249,11 @@ struct ProbeResults {
 fn probe_request(state: &PeerState) -> ProbeRequest {
     let local = state.local();
     let initial_member = Some(wire_initial_member(&local.initial_member()));
-    ProbeRequest { initial_member, bootstrap_expect: local.bootstrap_expect, challenge: draw_challenge() }
+    ProbeRequest {
+        initial_member,
+        bootstrap_expect: local.bootstrap_expect,
+        challenge: draw_challenge(),
+    }
 }
 
 /// Probes one node, and checks whether it has this node's join secret; true if none is configured.

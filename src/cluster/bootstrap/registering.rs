@@ -38,8 +38,10 @@ pub(crate) async fn query_members(
                     address = rejection.leader_address;
                 }
                 Err(Some(rejection)) => {
-                    reported
-                        .log_status(format!("not registered yet: {}", rejection.detail), &[address]);
+                    reported.log_status(
+                        format!("not registered yet: {}", rejection.detail),
+                        &[address],
+                    );
                     break;
                 }
                 Err(None) => break,
@@ -149,5 +151,9 @@ async fn register_address(
 
 fn own_join_request(state: &PeerState) -> JoiningNode {
     let local = state.local();
-    JoiningNode { node: local.initial_member(), has_join_secret: true, feature_level: local.feature_level }
+    JoiningNode {
+        node: local.initial_member(),
+        has_join_secret: true,
+        feature_level: local.feature_level,
+    }
 }

@@ -6,10 +6,10 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ledger_meta::commands::entity::ShardVaultsEntity;
 use ledger_proof::system_entity::{NodeEntity, NodeState, SystemEntity as _};
 use ledger_proto::internal::DirectoryRequest;
 use ledger_router::{AccessTable, Delta, Directory, DirectoryError, EntityChange, VaultScope};
-use ledger_shard::system::entity::ShardVaultsEntity;
 use ledger_types::{NodeId, ShardId};
 use tokio::sync::watch;
 

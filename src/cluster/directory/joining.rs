@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use ledger_meta::commands::{RegisterNode, SystemCommand, SystemRejection, SystemResult};
 use ledger_proof::system_entity::{NodeEntity, NodeState};
-use ledger_shard::{Rejection, RegisterNode, Role, SystemCommand, SystemRejection, SystemResult};
+use ledger_shard::{Rejection, Role};
 use ledger_types::limits::{CLUSTER_NODES_MAX, JOINS_PER_SECOND_MAX};
 use ledger_types::{NodeId, ShardId, StoreId, VaultRef};
 
@@ -252,7 +253,10 @@ mod tests {
         assert_eq!(may_add(CLUSTER_NODES_MAX - 1, None), Ok(()));
         assert_eq!(may_add(3, Some(JOIN_INTERVAL)), Ok(()));
         for rejected in [may_add(CLUSTER_NODES_MAX, None), may_add(3, Some(JOIN_INTERVAL / 2))] {
-            assert!(matches!(rejected, Err(JoinRejection::Unavailable(_))), "asking again may help");
+            assert!(
+                matches!(rejected, Err(JoinRejection::Unavailable(_))),
+                "asking again may help"
+            );
         }
     }
 

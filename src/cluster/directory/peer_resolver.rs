@@ -75,7 +75,7 @@ mod tests {
 
     use super::*;
     use crate::cluster::test_entities::node_entity;
-    use crate::membership::{InitialMember, GenesisPromise};
+    use crate::membership::{GenesisPromise, InitialMember};
 
     #[test]
     fn metadata_cannot_override_key_of_initial_member() {
@@ -86,8 +86,9 @@ mod tests {
             address: "a:1".to_owned(),
             zone: String::new(),
         };
-        let genesis = GenesisPromise::new(ClusterId([1; 16]), "d".to_owned(), 1, vec![initial_member])
-            .expect("valid");
+        let genesis =
+            GenesisPromise::new(ClusterId([1; 16]), "d".to_owned(), 1, vec![initial_member])
+                .expect("valid");
         let cache = Arc::new(MetadataCache::new(false));
         let resolver =
             MetadataResolver::new(cache.clone(), GenesisResolver::new(&genesis), Arc::default());

@@ -343,7 +343,7 @@ mod tests {
     use super::super::deltas;
     use super::*;
     use crate::cluster::test_entities::{node_entity, trust_bundle};
-    use crate::transport::test_nodes::{WAIT_TIMEOUT, TestNode, pair};
+    use crate::transport::test_nodes::{TestNode, WAIT_TIMEOUT, pair};
 
     #[test]
     fn later_log_epoch_replaces_cache_even_at_lower_revision() {

@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
-use ledger_proto::internal::{LedShard, ReportRequest};
-use ledger_router::placement::voters_of;
-use ledger_router::planner::{
+use ledger_meta::planner::{
     ArrivingReplica, BUSIEST_VAULTS_MAX, NodeReport, ShardLoad, StuckReplica,
 };
+use ledger_proto::internal::{LedShard, ReportRequest};
+use ledger_router::placement::voters_of;
 use ledger_router::{Directory, VaultLookup};
 use ledger_types::{NodeId, ReplicaId, ShardId, VaultRef};
 

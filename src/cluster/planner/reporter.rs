@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use ledger_meta::planner::{REPORT_INTERVAL, REPORT_TIMEOUT};
 use ledger_proto::internal::reports_client::ReportsClient;
 use ledger_proto::internal::{
     ArrivingReplica, FollowedLeader, ReportRequest, ReportResponse, StuckReplica,
 };
-use ledger_router::planner::{REPORT_INTERVAL, REPORT_TIMEOUT};
 use ledger_shard::{DiskSpace, Store};
 use ledger_types::{NodeId, ReplicaId, ShardId};
 use tokio::sync::{Notify, watch};
@@ -240,7 +240,7 @@ fn is_followed(
     leader.0 != 0 && voters.has_majority_in_one(&naming.map(|(node, _)| *node).collect())
 }
 
-fn wire_stuck(stuck: &ledger_router::planner::StuckReplica) -> StuckReplica {
+fn wire_stuck(stuck: &ledger_meta::planner::StuckReplica) -> StuckReplica {
     StuckReplica {
         shard: stuck.shard.0,
         replica_id: stuck.replica_id.0,

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ledger_meta::planner::BUSIEST_VAULTS_MAX;
 use ledger_proto::internal::{LedShard, VaultWrites};
-use ledger_router::planner::BUSIEST_VAULTS_MAX;
 use ledger_shard::{ReplicaStatus, Role};
 use ledger_types::{ShardId, VaultRef};
 

@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ledger_proof::Threshold;
-use ledger_proof::system_entity::{NodeEntity, NodeState, ShardEntity};
-use ledger_router::planner::{
+use ledger_meta::commands::entity::decommission_key;
+use ledger_meta::planner::{
     ClusterView, Neighbor, PlanBlocker, PlanReason, PlannerSettings, REPORT_TIMEOUT, ReplicaChange,
     ReportTable,
 };
+use ledger_proof::Threshold;
+use ledger_proof::system_entity::{NodeEntity, NodeState, ShardEntity};
 use ledger_shard::StateReader;
-use ledger_shard::system::entity::decommission_key;
 use ledger_types::{NodeId, ShardId, VaultRef};
 
 use super::ClusterPlanner;
@@ -152,9 +152,9 @@ fn is_decommissioned(reader: &StateReader, node: NodeId) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use ledger_meta::planner::NodeReport;
     use ledger_proof::system_entity::ShardReplica;
     use ledger_router::placement::Voter;
-    use ledger_router::planner::NodeReport;
     use ledger_types::ReplicaId;
 
     use super::*;

@@ -5,12 +5,12 @@
 
 use std::time::Duration;
 
+use ledger_meta::commands::vault_move::VAULTS_PER_MOVE_MAX;
+use ledger_meta::commands::{BeginVaultMove, CreateSibling};
+use ledger_meta::commands::{SystemCommand, SystemResult};
+use ledger_meta::planner::ShardLoad;
 use ledger_proof::system_entity::VaultState;
 use ledger_router::VaultLookup;
-use ledger_router::planner::ShardLoad;
-use ledger_shard::system::vault_move::VAULTS_PER_MOVE_MAX;
-use ledger_shard::system::{BeginVaultMove, CreateSibling};
-use ledger_shard::{SystemCommand, SystemResult};
 use ledger_types::{ShardId, ShardWrites, VaultRef, choose_share};
 use tracing::{info, warn};
 

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ledger_router::members::CATCH_UP_ENTRIES_MAX;
-use ledger_router::planner::StuckReplica;
+use ledger_meta::members::CATCH_UP_ENTRIES_MAX;
+use ledger_meta::planner::StuckReplica;
 use ledger_shard::ReplicaStatus;
 use ledger_types::{ReplicaId, ShardId};
 

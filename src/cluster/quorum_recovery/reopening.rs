@@ -3,15 +3,13 @@
 //! The shard's leader runs these steps. A vault is opened only after `_system` has recorded its new log epoch, or
 //! clients would find a log that they do not expect.
 
+use ledger_meta::commands::vault_move::{VAULTS_PER_MOVE_MAX, VaultMoveEntity};
+use ledger_meta::commands::{FIRST_OWNER_EPOCH, SystemCommand};
+use ledger_meta::commands::{REOPENED_VAULTS_MAX, ReopenVaults};
 use ledger_proof::system_entity::{RecoveryEntity, SystemEntity as _, VaultState};
 use ledger_proto::internal::{DescribedReplica, ProposeOutcome};
 use ledger_router::VaultLookup;
-use ledger_shard::system::vault_move::{VAULTS_PER_MOVE_MAX, VaultMoveEntity};
-use ledger_shard::system::{REOPENED_VAULTS_MAX, ReopenVaults};
-use ledger_shard::{
-    CommandKind, CommandResult, FIRST_OWNER_EPOCH, FinishRestore, SealVault, SnapshotError,
-    SystemCommand, VaultRow,
-};
+use ledger_shard::{CommandKind, CommandResult, FinishRestore, SealVault, SnapshotError, VaultRow};
 use ledger_types::{Digest, ShardId, VaultRef};
 use tokio::task::JoinSet;
 use tracing::{debug, error, info, warn};

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ledger_meta::planner::PlanBlocker;
 use ledger_proof::system_entity::{NodeState, ShardEntity};
 use ledger_proto::internal::DescribedReplica;
-use ledger_router::planner::PlanBlocker;
 use ledger_shard::{QuorumRecovery, Role, wall_clock_ns};
 use ledger_types::{NodeId, ReplicaId, ShardId, VaultRef};
 use tokio::task::JoinSet;

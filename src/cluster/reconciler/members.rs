@@ -7,13 +7,12 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use ledger_meta::commands::SystemCommand;
+use ledger_meta::commands::{ChangeReplicas, FinishChange, StoreBundleLink};
+use ledger_meta::members::{Progress, Replacement, ShardView, Step, next_step, plan_replacements};
 use ledger_proof::system_entity::{ShardEntity, SystemEntity as _, shard_key};
 use ledger_proto::internal::ProposeOutcome;
-use ledger_router::members::{
-    Progress, Replacement, ShardView, Step, next_step, plan_replacements,
-};
-use ledger_shard::system::{ChangeReplicas, FinishChange, StoreBundleLink};
-use ledger_shard::{MemberChange, MemberProgress, Replica, ReplicaStatus, Role, SystemCommand};
+use ledger_shard::{MemberChange, MemberProgress, Replica, ReplicaStatus, Role};
 use ledger_types::{ReplicaId, ShardId};
 use tracing::{debug, info, warn};
 

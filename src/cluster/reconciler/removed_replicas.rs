@@ -8,11 +8,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ledger_meta::commands::RemoveTombstones;
+use ledger_meta::commands::SystemCommand;
 use ledger_proof::system_entity::{SystemEntity as _, TombstoneEntity, tombstone_key};
 use ledger_proto::internal::ProposeOutcome;
+use ledger_shard::Store;
 use ledger_shard::boot::{is_gone, local_replica};
-use ledger_shard::system::RemoveTombstones;
-use ledger_shard::{Store, SystemCommand};
 use ledger_types::{ReplicaId, ShardId};
 use tracing::{debug, info, warn};
 

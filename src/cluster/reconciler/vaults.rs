@@ -5,12 +5,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ledger_meta::commands::{ActivateVault, FinishDeleteVault, SystemCommand};
 use ledger_proof::system_entity::{VaultEntity, VaultState};
 use ledger_proto::internal::ProposeOutcome;
 use ledger_router::{Directory, VaultLookup};
-use ledger_shard::{
-    ActivateVault, Command, CommandKind, FinishDeleteVault, InitVault, SealVault, SystemCommand,
-};
+use ledger_shard::{Command, CommandKind, InitVault, SealVault};
 use ledger_types::ShardId;
 use tracing::warn;
 

@@ -4,11 +4,11 @@
 
 use std::time::{Duration, Instant};
 
+use ledger_meta::commands::vault_move::MovingVault;
 use ledger_proto::internal::commands_client::CommandsClient;
 use ledger_proto::internal::{
     ConfirmReleaseRequest, ConfirmReleaseResponse, ReleasedVault, ReleasingVault,
 };
-use ledger_shard::system::vault_move::MovingVault;
 use ledger_shard::{Rejection, VaultRow};
 use ledger_types::{NodeId, OwnerEpoch, ShardId, VaultRef};
 use tokio::task::JoinSet;
@@ -20,7 +20,7 @@ use crate::shards::{persist, read_index};
 /// Delay between retries on a shard that has no leader yet because it was hibernated.
 const LEADER_PAUSE: Duration = Duration::from_millis(5);
 pub(super) const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
-const VAULTS_MAX: usize = ledger_shard::system::vault_move::VAULTS_PER_MOVE_MAX;
+const VAULTS_MAX: usize = ledger_meta::commands::vault_move::VAULTS_PER_MOVE_MAX;
 
 /// The kind of confirmation request.
 #[derive(Clone, Copy, Debug)]

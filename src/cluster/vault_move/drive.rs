@@ -6,13 +6,13 @@
 
 use std::time::{Duration, Instant};
 
+use ledger_meta::commands::vault_move::{MovingVault, VaultMoveDecision, VaultMoveEntity};
+use ledger_meta::commands::{DecideVaultMove, EndVaultMove};
+use ledger_meta::commands::{SystemCommand, SystemResult};
 use ledger_proof::system_entity::{RecoveryEntity, SystemEntity as _, recovery_key};
 use ledger_proto::internal::{ProposeOutcome, ReleasedVault};
-use ledger_shard::system::vault_move::{MovingVault, VaultMoveDecision, VaultMoveEntity};
-use ledger_shard::system::{DecideVaultMove, EndVaultMove};
 use ledger_shard::{
     AdoptVault, Command, CommandKind, QueryError, ReleaseVault, ReleasedTip, StateReader,
-    SystemCommand, SystemResult,
 };
 use ledger_types::{Digest, OwnerEpoch, ShardId, VaultRef};
 use tokio::task::JoinSet;

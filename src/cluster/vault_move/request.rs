@@ -5,12 +5,11 @@
 
 use std::time::{Duration, Instant};
 
+use ledger_meta::commands::{BeginVaultMove, EntityView, plan};
+use ledger_meta::commands::{SystemCommand, SystemRejection, SystemResult};
 use ledger_proof::ReadFault;
 use ledger_router::VaultLookup;
-use ledger_shard::system::{BeginVaultMove, EntityView, plan};
-use ledger_shard::{
-    QueryError, Rejection, StateReader, SystemCommand, SystemRejection, SystemResult,
-};
+use ledger_shard::{QueryError, Rejection, StateReader};
 use ledger_types::{OwnerEpoch, ShardId, VaultRef};
 use thiserror::Error;
 

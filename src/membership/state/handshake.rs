@@ -100,7 +100,11 @@ impl PeerState {
     }
 
     /// Creates a rejection and counts it.
-    pub(crate) fn rejection(&self, reason: RejectionReason, detail: impl Into<String>) -> Box<Rejection> {
+    pub(crate) fn rejection(
+        &self,
+        reason: RejectionReason,
+        detail: impl Into<String>,
+    ) -> Box<Rejection> {
         add(&self.metrics.rejections, 1);
         let inner = self.inner.lock();
         let cluster = inner.membership.as_ref().map(|row| row.genesis.cluster());
@@ -225,7 +229,11 @@ impl PeerState {
     }
 
     /// Checks that a store's boot counter has not decreased, and that no two processes share one. Records nothing.
-    pub(crate) fn check_boots(&self, store: StoreId, seen: SeenBoots) -> Result<(), Box<Rejection>> {
+    pub(crate) fn check_boots(
+        &self,
+        store: StoreId,
+        seen: SeenBoots,
+    ) -> Result<(), Box<Rejection>> {
         let known = self.highest_boots(&self.inner.lock(), store);
         self.compare_boots(store, seen, known)
     }

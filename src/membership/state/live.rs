@@ -200,6 +200,10 @@ mod tests {
         assert_eq!(live.unresponsive_for(STORE, later), Duration::from_secs(4));
         assert_eq!(live.introduce(speaker(3, 1), later), Introduction::Welcome);
         assert_eq!(live.unresponsive_for(STORE, later), Duration::ZERO);
-        assert_eq!(live.unresponsive_for(STORE, begin), Duration::ZERO, "times out of order do no harm");
+        assert_eq!(
+            live.unresponsive_for(STORE, begin),
+            Duration::ZERO,
+            "times out of order do no harm"
+        );
     }
 }

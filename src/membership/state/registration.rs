@@ -26,7 +26,8 @@ impl PeerState {
             return reported.is_taken && reported.address == *address && reported.zone == *zone;
         }
         let initial_members = inner.membership.iter().flat_map(|row| row.genesis.initial_members());
-        let mut own = initial_members.filter(|initial_member| initial_member.store == self.local.store);
+        let mut own =
+            initial_members.filter(|initial_member| initial_member.store == self.local.store);
         own.any(|initial_member| initial_member.address == *address && initial_member.zone == *zone)
     }
 

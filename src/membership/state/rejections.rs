@@ -18,13 +18,13 @@ use crate::membership::record::StateError;
 use crate::membership::record::{ROW_VOTERS, StoreRejection, Voter, encode_voters};
 
 /// A voter's latest rejection of this node.
-struct Rejection {
+struct RejectionStreak {
     reason: RejectionReason,
     first: Instant,
     last: Instant,
 }
 
-impl Rejection {
+impl RejectionStreak {
     /// True if the rejection is permanent. `StillAlive` must continue for a while first, because after a restart, an
     /// earlier process of this store may still count as alive.
     fn is_final(&self) -> bool {
@@ -40,7 +40,7 @@ impl Rejection {
 
 /// The latest rejection by each voter, until that voter accepts the node again.
 #[derive(Default)]
-pub(crate) struct Rejections(BTreeMap<StoreId, Rejection>);
+pub(crate) struct Rejections(BTreeMap<StoreId, RejectionStreak>);
 
 impl Rejections {
     /// Records a voter's rejection. Returns true if it is new.
@@ -52,7 +52,7 @@ impl Rejections {
         });
         let is_news = goes_on.is_none();
         let first = goes_on.map_or(now, |known| known.first);
-        self.0.insert(voter, Rejection { reason, first, last: now });
+        self.0.insert(voter, RejectionStreak { reason, first, last: now });
         is_news
     }
 
@@ -80,10 +80,8 @@ impl PeerState {
             return inner.voters.clone();
         }
         let initial_members = inner.membership.iter().flat_map(|row| row.genesis.numbered());
-        let voter = |(node, _, initial_member): (_, _, &ledger_proof::genesis::InitialMember)| Voter {
-            node,
-            store: initial_member.store,
-            public_key: initial_member.public_key,
+        let voter = |(node, _, initial_member): (_, _, &ledger_proof::genesis::InitialMember)| {
+            Voter { node, store: initial_member.store, public_key: initial_member.public_key }
         };
         initial_members.map(voter).collect()
     }
@@ -110,11 +108,19 @@ impl PeerState {
 
     /// Signs a rejection of one process. The process must be authenticated: a signature for a claimed identity could be
     /// relayed to the real process and stop it.
-    pub(crate) fn sign_rejection(&self, rejection: Rejection, rejected: &AuthenticatedPeer) -> Rejection {
+    pub(crate) fn sign_rejection(
+        &self,
+        rejection: Rejection,
+        rejected: &AuthenticatedPeer,
+    ) -> Rejection {
         self.sign_rejection_of(rejection, rejected.speaker())
     }
 
-    pub(super) fn sign_rejection_of(&self, mut rejection: Rejection, rejected: Speaker) -> Rejection {
+    pub(super) fn sign_rejection_of(
+        &self,
+        mut rejection: Rejection,
+        rejected: Speaker,
+    ) -> Rejection {
         rejection.store_id = self.local.store.0.to_vec();
         let statement = PeerState::rejection_statement(&rejection, rejected);
         rejection.signature = self.local.credentials.sign(&statement);

@@ -10,7 +10,7 @@ use crate::cluster::bootstrap::probe::known_level_of;
 use crate::membership::Membership;
 use crate::membership::proof::Purpose;
 use crate::transport::test_nodes::{
-    MemoryRows, WAIT_TIMEOUT, TestNode, TestSink, introduction, limits, message, pair, voter,
+    MemoryRows, TestNode, TestSink, WAIT_TIMEOUT, introduction, limits, message, pair, voter,
 };
 
 /// Performs a handshake of `state` with a node. Returns the reason if it is rejected.
@@ -93,7 +93,12 @@ async fn handshake_admits_restart_once_earlier_process_is_gone() {
 }
 
 /// A signed rejection of one node by another.
-fn turn_away(by: &TestNode, rejected: &PeerState, reason: RejectionReason, cluster: u8) -> Rejection {
+fn turn_away(
+    by: &TestNode,
+    rejected: &PeerState,
+    reason: RejectionReason,
+    cluster: u8,
+) -> Rejection {
     let cluster_id = vec![cluster; 16];
     let detail = "so it says".to_owned();
     let rejection = Rejection { reason: reason.into(), detail, cluster_id, ..Rejection::default() };
@@ -239,7 +244,10 @@ async fn handshake_refreshes_liveness() {
     let (first, second) = pair().await;
     let store = first.state.local().store;
     let requested = Instant::now();
-    assert!(second.state.unresponsive_for(store) > requested.elapsed(), "silent since the node began");
+    assert!(
+        second.state.unresponsive_for(store) > requested.elapsed(),
+        "silent since the node began"
+    );
     assert_eq!(hello(&second, &first.state).await, None);
     assert!(second.state.unresponsive_for(store) <= requested.elapsed(), "heard since then");
     let nameless = introduction(&second, &first.state, |own| own.instance_id.clear()).await;
@@ -267,7 +275,8 @@ async fn unsupported_feature_level_stops_node_and_blocks_restart() {
 #[tokio::test]
 async fn handshake_reports_supported_feature_level() {
     let (first, mut second) = pair().await;
-    let InitialMember { name, store, public_key, address, zone } = second.state.local().initial_member();
+    let InitialMember { name, store, public_key, address, zone } =
+        second.state.local().initial_member();
     let (id, store_id, state) = (NodeId(2), store, NodeState::Active);
     let node = NodeEntity { id, name, store_id, address, public_key, state, zone };
     assert_eq!(known_level_of(&first.state, &node).await, Some(1));

@@ -249,7 +249,12 @@ async fn query(
                 Reason::Behind => {}
                 Reason::Outdated => return VoterResponse::Outdated,
                 reason => {
-                    debug!(node, ?reason, detail = rejection.detail, "voter rejected cosign request");
+                    debug!(
+                        node,
+                        ?reason,
+                        detail = rejection.detail,
+                        "voter rejected cosign request"
+                    );
                     return VoterResponse::Nothing;
                 }
             },

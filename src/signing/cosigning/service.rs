@@ -52,8 +52,8 @@ impl CosignService {
         self.wait_for_size(&requested).await?;
         let rounds = &self.services.read_rounds;
         let round = rounds.recent(&self.services.access.shards, requested.shard, WAIT_MAX).await;
-        let round =
-            round.map_err(|rejection| (Reason::Behind, format!("ReadIndex failed: {rejection:?}")))?;
+        let round = round
+            .map_err(|rejection| (Reason::Behind, format!("ReadIndex failed: {rejection:?}")))?;
         let seen = self.read_log(&requested)?;
         if let Err(rejected) = check(&requested, &seen, round) {
             if rejected.0 == Reason::Contradiction {
@@ -116,11 +116,16 @@ impl CosignService {
 
     fn read_log(&self, requested: &CosignInput) -> Result<LocalLog, RejectionDetail> {
         let row = self.row(requested)?;
-        let root =
-            self.services.access.reader.log_root(requested.vault, requested.size).map_err(not_read)?;
+        let root = self
+            .services
+            .access
+            .reader
+            .log_root(requested.vault, requested.size)
+            .map_err(not_read)?;
         let next = match row.log_size > requested.size {
             true => {
-                let header = self.services.access.reader.block_header(requested.vault, requested.size);
+                let header =
+                    self.services.access.reader.block_header(requested.vault, requested.size);
                 let (header, _) = header.map_err(not_read)?;
                 Some(entry_index(&header, row.owner, row.applied_index, row.log_epoch))
             }
@@ -147,7 +152,11 @@ struct LocalLog {
     next: Option<u64>,
 }
 
-fn check(requested: &CosignInput, seen: &LocalLog, round: ReadRound) -> Result<(), RejectionDetail> {
+fn check(
+    requested: &CosignInput,
+    seen: &LocalLog,
+    round: ReadRound,
+) -> Result<(), RejectionDetail> {
     if seen.root != requested.root {
         return Err((Reason::Contradiction, format!("the local log has root {}", seen.root)));
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ledger_proof::hash;
-use ledger_proto::convert::snapshots::{CHUNK_BYTES_MAX, FetchInput, HoldInput, Fragment};
+use ledger_proto::convert::snapshots::{CHUNK_BYTES_MAX, FetchInput, Fragment, HoldInput};
 use ledger_proto::internal::fetch_response::Reply;
 use ledger_proto::internal::snapshots_server::{Snapshots, SnapshotsServer};
 use ledger_proto::internal::{
@@ -113,7 +113,8 @@ impl SnapshotServer {
         let (fragments, response) = mpsc::channel(CHUNKS_QUEUED_MAX);
         match self.admit(request) {
             Ok((fetch, shard, permit)) => {
-                let stream = ChunkStream { server: self.clone(), shard, fragments, _permit: permit };
+                let stream =
+                    ChunkStream { server: self.clone(), shard, fragments, _permit: permit };
                 tokio::spawn(stream.run(fetch));
             }
             Err(rejected) => {

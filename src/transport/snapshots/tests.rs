@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use ledger_proto::convert::snapshots::{FetchInput, HELD_MAX, HoldInput, Fragment};
+use ledger_proto::convert::snapshots::{FetchInput, Fragment, HELD_MAX, HoldInput};
 use ledger_proto::internal::fetch_response::Reply;
 use ledger_proto::internal::snapshots_client::SnapshotsClient;
 use ledger_proto::internal::{FetchRejectionReason, FetchRequest, FetchResponse, HoldRequest};
@@ -51,8 +51,12 @@ async fn serving(
 /// A fetcher of the receiver that expects the sender at this address, and its reports.
 fn fetching(pair: &Pair, address: &str, limits: FetchLimits) -> (Arc<Fetcher>, Arc<ReportLog>) {
     let reported = ReportLog::new();
-    let fetcher =
-        Fetcher::new(pair.receiver.requesting, pair.resolver(address), limits, MemberPass::default());
+    let fetcher = Fetcher::new(
+        pair.receiver.requesting,
+        pair.resolver(address),
+        limits,
+        MemberPass::default(),
+    );
     fetcher.attach(pair.receiver.driver.handle().snapshots(), reported.clone());
     (fetcher, reported)
 }
@@ -75,7 +79,9 @@ async fn query(address: &str, request: FetchRequest) -> Streaming<FetchResponse>
 }
 
 /// The next chunk, or why there is none.
-async fn next(stream: &mut Streaming<FetchResponse>) -> Option<Result<Fragment, FetchRejectionReason>> {
+async fn next(
+    stream: &mut Streaming<FetchResponse>,
+) -> Option<Result<Fragment, FetchRejectionReason>> {
     match stream.message().await.expect("a message")?.reply.expect("an answer") {
         Reply::Chunk(chunk) => Some(Ok(Fragment::try_from(chunk).expect("in its bounds"))),
         Reply::Rejection(rejection) => Some(Err(rejection.reason())),
@@ -134,7 +140,9 @@ async fn fetch_resumes_in_another_fetcher() {
     let store = pair.receiver.driver.handle().snapshots();
     let mut staging = store.receive(&pair.manifest).expect("a staging");
     let fragment = next(&mut stream).await.expect("an answer").expect("a piece");
-    staging.write(fragment.file, fragment.offset, &fragment.data, &fragment.digest).expect("written");
+    staging
+        .write(fragment.file, fragment.offset, &fragment.data, &fragment.digest)
+        .expect("written");
     drop((staging, stream));
     until("the stream is closed", || server.streams_open() == 0).await;
     let have = store.receive(&pair.manifest).expect("the same staging").next();
@@ -203,7 +211,10 @@ async fn serve_rejects_invalid_requests() {
     let requested = probe(&pair);
     let files = u32::try_from(pair.manifest.files.len()).expect("few");
     let wrong = [
-        (FetchInput { cluster: ClusterId([1; 16]), ..requested }, FetchRejectionReason::OtherCluster),
+        (
+            FetchInput { cluster: ClusterId([1; 16]), ..requested },
+            FetchRejectionReason::OtherCluster,
+        ),
         (FetchInput { store: UNKNOWN_PEER, ..requested }, FetchRejectionReason::UnknownStore),
         (FetchInput { node: NodeId(9), ..requested }, FetchRejectionReason::UnknownStore),
         (FetchInput { node: SENDER, ..requested }, FetchRejectionReason::UnknownStore),

@@ -19,7 +19,7 @@ use super::super::raw_call::{self, Line};
 use super::super::unknown_peers::{self, join_with_random_name, try_probe};
 use super::MIB;
 use super::attacker::{
-    REPLY_TIMEOUT, Broken, Crowd, ELSEWHERE, GREETING, HeldBodies, PARTIAL_HTTP_REQUEST,
+    Broken, Crowd, ELSEWHERE, GREETING, HeldBodies, PARTIAL_HTTP_REQUEST, REPLY_TIMEOUT,
     UnreadResponses, bomb, forged_token, status_of,
 };
 use super::honest::HonestClient;

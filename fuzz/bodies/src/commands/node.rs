@@ -1,11 +1,11 @@
 //! The state machine of a node with `_system` and two data shards, on rows in memory.
 
+use ledger_meta_commands::FIRST_OWNER_EPOCH;
 use ledger_proof::system_entity::SystemEntity;
 use ledger_proof::{EntryPosition, ReadFault};
 use ledger_shard_core::apply::{
     Applier, ApplyConfig, ApplyFault, ApplyOutput, CommandResult, genesis_rows,
 };
-use ledger_shard_core::command::system::FIRST_OWNER_EPOCH;
 use ledger_shard_core::command::{CommandKind, check_command, check_entry_data};
 use ledger_shard_core::effects::CommittedEntries;
 use ledger_shard_core::entry::{Command, EntryBuilder, EntryKind, FEATURE_LEVEL, LogEntry};

@@ -1,9 +1,9 @@
 //! Invariants that every vault must satisfy after any sequence of commands.
 
+use ledger_meta_commands::FIRST_OWNER_EPOCH;
 use ledger_proof::SavedBlock;
 use ledger_shard_core::apply::{ApplyConfig, CommandResult};
 use ledger_shard_core::command::restore_blocks::RestoreBlocks;
-use ledger_shard_core::command::system::FIRST_OWNER_EPOCH;
 use ledger_shard_core::command::{CommandKind, RestoreProgress};
 use ledger_shard_core::entry::Command;
 use ledger_shard_core::integrity;

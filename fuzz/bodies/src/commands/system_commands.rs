@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ledger_meta_commands::vault_move::{VaultMoveEntity, vault_move_key};
+use ledger_meta_commands::*;
 use ledger_proof::Threshold;
 use ledger_proof::system_entity::{
     GrantEntity, RetentionMode, ShardEntity, VaultEntity, shard_key, vault_key,
 };
 use ledger_shard_core::command::CommandKind;
 use ledger_shard_core::command::adopt_vault::ReleasedTip;
-use ledger_shard_core::command::system::vault_move::{VaultMoveEntity, vault_move_key};
-use ledger_shard_core::command::system::*;
 use ledger_shard_core::entry::{Command, FEATURE_LEVEL};
 use ledger_types::access::{AccessScope, IDENTITY_BYTES_MAX, Role};
 use ledger_types::limits::NAME_BYTES_MAX;

@@ -1,5 +1,6 @@
 //! Commands for data vaults: writes, restores, moves and deletion.
 
+use ledger_meta_commands::FIRST_OWNER_EPOCH;
 use ledger_proof::block_log::FLAG_RECOVERY;
 use ledger_proof::transaction::{AppliedOperation, tx_leaf, tx_root};
 use ledger_proof::{
@@ -16,7 +17,6 @@ use ledger_shard_core::command::release_vault::ReleaseVault;
 use ledger_shard_core::command::restore_blocks::RestoreBlocks;
 use ledger_shard_core::command::seal_vault::SealVault;
 use ledger_shard_core::command::set_retention::SetRetention;
-use ledger_shard_core::command::system::FIRST_OWNER_EPOCH;
 use ledger_shard_core::command::{CommandKind, WriteCommand};
 use ledger_shard_core::entry::Command;
 use ledger_shard_core::query;

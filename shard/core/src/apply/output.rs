@@ -1,12 +1,12 @@
 //! Output types of apply: row writes, command results, new blocks and fatal errors.
 
+use ledger_meta_commands::SystemFault;
 use ledger_proof::ReadFault;
 use ledger_proof::encoding::DecodeError;
 use ledger_types::{Digest, ShardId, VaultRef};
 use thiserror::Error;
 
 use crate::command::result::CommandResult;
-use crate::command::system::result::SystemFault;
 use crate::view::RowWrite;
 
 /// A fatal error that stops the replica. Never returned to a client.

@@ -2,7 +2,6 @@
 
 mod directory;
 mod faults;
-mod vault_move;
 pub(crate) mod harness;
 mod past;
 mod proofs;
@@ -14,3 +13,4 @@ mod runner;
 mod sessions;
 mod time;
 mod transactions;
+mod vault_move;

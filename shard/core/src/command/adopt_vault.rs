@@ -8,9 +8,10 @@
 //! shard that lost its quorum, this is prefixed with `0x03 ‖ log epoch u64`. The vault and the new owner epoch are in
 //! the command's envelope.
 
+pub use ledger_meta_commands::ReleasedTip;
 use ledger_proof::ReadFault;
 use ledger_proof::encoding::{DecodeError, Reader, Writer};
-use ledger_types::{Digest, OwnerEpoch, ShardId};
+use ledger_types::{OwnerEpoch, ShardId};
 
 use super::init_vault::read_log_epoch;
 use super::result::CommandResult;
@@ -27,15 +28,6 @@ const VERSION_BACK: u8 = 1;
 const VERSION_RELEASED: u8 = 2;
 /// Body prefix for a vault that is adopted during a quorum recovery.
 const VERSION_CLOSED: u8 = 3;
-
-/// The last block of a released vault.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ReleasedTip {
-    /// Height of the block.
-    pub height: u64,
-    /// Hash of the block.
-    pub block_hash: Digest,
-}
 
 /// Command that makes a shard the owner of a released vault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -172,6 +164,8 @@ impl ReplicatedCommand for AdoptVault {
 
 #[cfg(test)]
 mod tests {
+    use ledger_types::Digest;
+
     use super::*;
 
     #[test]

@@ -2,11 +2,11 @@
 //!
 //! Results are identical on every replica, so they contain only codes and data, never locally generated text.
 
+use ledger_meta_commands::SystemResult;
 use ledger_proof::block_log::HEADER_LEN;
 use ledger_types::{Outcome, OwnerEpoch, TxId};
 use thiserror::Error;
 
-use super::system::result::SystemResult;
 use crate::apply::operations::ConditionFailure;
 use crate::rows::DedupMode;
 

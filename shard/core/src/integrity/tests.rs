@@ -132,7 +132,7 @@ fn snapshot_with_next_page_id_out_of_range_is_rejected() {
     assert!(verify(&rows, vault(), &row).is_ok());
     for next_page_id in [0, u64::MAX] {
         row.tree_anchor.next_page_id = next_page_id;
-        assert!(matches!(verify(&rows, vault(), &row), Err(Rejection::Issue(_))));
+        assert!(matches!(verify(&rows, vault(), &row), Err(VerifyFailure::Issue(_))));
     }
 }
 

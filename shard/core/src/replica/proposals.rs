@@ -102,7 +102,9 @@ impl RaftReplica {
                 "a rejected proposal must not be in the log"
             );
             let rejected = tokens.into_iter();
-            effects.replies.extend(rejected.map(|token| Reply { token, rejection: Rejection::Busy }));
+            effects
+                .replies
+                .extend(rejected.map(|token| Reply { token, rejection: Rejection::Busy }));
             return;
         }
         let index = self.raw.raft.raft_log.last_index();

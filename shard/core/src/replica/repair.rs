@@ -122,7 +122,8 @@ impl RaftReplica {
     /// True if the replica campaigns only after a long time without a leader: its state machine is stopped, or it
     /// failed to catch up the others as leader.
     pub(super) fn defers_campaign(&self) -> bool {
-        self.is_machine_stopped() || self.corruption.is_some_and(|corruption| corruption.times_stepped_down > 0)
+        self.is_machine_stopped()
+            || self.corruption.is_some_and(|corruption| corruption.times_stepped_down > 0)
     }
 
     /// True once the state machine has processed every entry that it was given.
@@ -161,9 +162,11 @@ impl RaftReplica {
         let (timeout, elapsed) = (self.config.election_ticks, self.raw.raft.election_elapsed);
         let waits_for_others = self.defers_campaign()
             && self.corruption.as_mut().is_some_and(|corruption| {
-                corruption.ticks_alone = if elapsed < timeout { 0 } else { corruption.ticks_alone + 1 };
+                corruption.ticks_alone =
+                    if elapsed < timeout { 0 } else { corruption.ticks_alone + 1 };
                 // A replica that stepped down is the last to campaign again.
-                let timeouts = TIMEOUTS_ALONE * if corruption.times_stepped_down > 0 { 2 } else { 1 };
+                let timeouts =
+                    TIMEOUTS_ALONE * if corruption.times_stepped_down > 0 { 2 } else { 1 };
                 corruption.ticks_alone < timeouts * timeout
             });
         if (waits_for_others || self.is_voting_suspended())
@@ -317,7 +320,9 @@ impl RaftReplica {
     /// Replaces the state with a verified snapshot, once the local log is committed up to it and the state machine has
     /// drained.
     pub(super) fn repair_if_idle(&mut self, effects: &mut Effects) {
-        let (Some(incoming), Some(corruption)) = (&mut self.incoming, &mut self.corruption) else { return };
+        let (Some(incoming), Some(corruption)) = (&mut self.incoming, &mut self.corruption) else {
+            return;
+        };
         let manifest = &incoming.manifest;
         // The entries that follow the new state must survive a crash.
         let log = &self.raw.raft.raft_log;

@@ -26,7 +26,8 @@ fn initial_member(number: u8) -> InitialMember {
 
 fn genesis(cluster: u8, initial_members: &[u8]) -> GenesisPromise {
     let initial_members = initial_members.iter().map(|number| initial_member(*number)).collect();
-    GenesisPromise::new(ClusterId([cluster; 16]), "d".to_owned(), 1, initial_members).expect("valid")
+    GenesisPromise::new(ClusterId([cluster; 16]), "d".to_owned(), 1, initial_members)
+        .expect("valid")
 }
 
 fn peer(number: u8, expect: usize) -> PeerView {
@@ -186,7 +187,10 @@ fn promises_are_exclusive() {
     let other = genesis(8, &[1, 2, 3]);
     assert_eq!(reason(decide_promise(&held, two, 3, None, &other)), RejectionReason::OtherPromise);
     assert_eq!(reason(decide_adopt(&held, &other)), RejectionReason::OtherPromise);
-    assert_eq!(reason(decide_adopt(&BootstrapState::Alone, &promise)), RejectionReason::OtherPromise);
+    assert_eq!(
+        reason(decide_adopt(&BootstrapState::Alone, &promise)),
+        RejectionReason::OtherPromise
+    );
     assert_eq!(decide_adopt(&held, &promise), Ok(PromiseWrite::Genesis));
     let member = BootstrapState::Member(promise.cluster());
     assert_eq!(decide_adopt(&member, &promise), Ok(PromiseWrite::Nothing));
@@ -203,7 +207,10 @@ fn promises_are_exclusive() {
         RejectionReason::OtherPromise
     );
     let seen = Some(ClusterId([1; 16]));
-    assert_eq!(reason(decide_promise(alone, two, 3, seen, &promise)), RejectionReason::OtherCluster);
+    assert_eq!(
+        reason(decide_promise(alone, two, 3, seen, &promise)),
+        RejectionReason::OtherCluster
+    );
 }
 
 /// A message in flight.
@@ -327,7 +334,8 @@ impl World {
                 let mut id = [0; 16];
                 self.random.fill(&mut id[..8]);
                 id[8..].copy_from_slice(&self.counter.to_be_bytes());
-                let promise = GenesisPromise::new(ClusterId(id), "d".to_owned(), 1, initial_members);
+                let promise =
+                    GenesisPromise::new(ClusterId(id), "d".to_owned(), 1, initial_members);
                 self.nodes[i].standing = BootstrapState::Promised(promise.expect("valid"));
             }
             Step::Wait(_) | Step::Abandon => {}
@@ -360,7 +368,11 @@ impl World {
             return;
         }
         for initial_member in promise.initial_members() {
-            let node = self.nodes.iter().find(|node| node.initial_member == *initial_member).expect("a node");
+            let node = self
+                .nodes
+                .iter()
+                .find(|node| node.initial_member == *initial_member)
+                .expect("a node");
             assert_eq!(node.standing.promise(), Some(&promise), "adopted without all promises");
         }
         self.adopt(i, &promise);
@@ -381,9 +393,13 @@ impl World {
         match message {
             Message::Promise { drive, from, promise } => {
                 let node = &mut self.nodes[to];
-                let Ok(write) =
-                    decide_promise(&node.standing, &node.initial_member, self.expect, node.seen, &promise)
-                else {
+                let Ok(write) = decide_promise(
+                    &node.standing,
+                    &node.initial_member,
+                    self.expect,
+                    node.seen,
+                    &promise,
+                ) else {
                     return;
                 };
                 if write == PromiseWrite::Genesis {

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ledger_meta::commands::FIRST_OWNER_EPOCH;
 use ledger_shard::{
-    Command, CommandKind, CommandResult, Driver, DriverConfig, DriverParts, FIRST_OWNER_EPOCH,
-    Fatal, FetchSnapshot, InitVault, MemberChange, OutMessage, Outbox, Replica, ReplicaBoot,
-    ShardHandle, SnapshotFetcher, SnapshotManifest, Store, StoreConfig, SystemClock, WriteCommand,
-    WriteResult, boot,
+    Command, CommandKind, CommandResult, Driver, DriverConfig, DriverParts, Fatal, FetchSnapshot,
+    InitVault, MemberChange, OutMessage, Outbox, Replica, ReplicaBoot, ShardHandle,
+    SnapshotFetcher, SnapshotManifest, Store, StoreConfig, SystemClock, WriteCommand, WriteResult,
+    boot,
 };
 use ledger_types::{
     ClusterId, Dedup, NodeId, Operation, ReplicaId, ShardId, StoreId, TxId, VaultRef,
@@ -22,7 +23,7 @@ use crate::membership::{Membership, PeerResolver as _};
 use crate::shards::block_feed::BlockFeed;
 use crate::shards::propose_own;
 use crate::transport::snapshots::Requester;
-use crate::transport::test_nodes::{WAIT_TIMEOUT, TestResolver};
+use crate::transport::test_nodes::{TestResolver, WAIT_TIMEOUT};
 
 pub(super) const CLUSTER: ClusterId = ClusterId([0xcc; 16]);
 pub(super) const SHARD: ShardId = ShardId(3);

@@ -1,7 +1,14 @@
 //! `_system` commands: one transaction each, and each sees the earlier ones of its entry.
 
+use ledger_meta_commands::{
+    BootstrapCluster, CreateNamespace, CreateShards, CreateVault, EntityView, InitialMember,
+    Retention, SystemCommand, SystemResult,
+};
 use ledger_proof::{EntryPosition, Record, hash};
-use ledger_types::{Dedup, Digest, Operation, OwnerEpoch, ShardId, StateKey, VaultRef};
+use ledger_types::{
+    ClusterId, Dedup, Digest, NamespaceId, Operation, OwnerEpoch, ShardId, StateKey, StoreId,
+    VaultRef,
+};
 
 use super::harness::{delete, entry, set};
 use crate::apply::block::BlockBuilder;
@@ -9,8 +16,7 @@ use crate::apply::loaded_vault::LoadedVault;
 use crate::apply::vault_batch::VaultBatch;
 use crate::apply::{Applier, ApplyOutput, CommandResult, genesis_rows};
 use crate::command::CommandKind;
-use crate::command::system::script::parse_command;
-use crate::command::system::{BatchEntities, EntityView, SystemResult};
+use crate::command::system::BatchEntities;
 use crate::effects::CommittedEntries;
 use crate::entry::Command;
 use crate::entry::Rules;
@@ -29,18 +35,43 @@ fn bootstrapped_rows() -> MemoryRows {
     rows
 }
 
+fn bootstrap() -> SystemCommand {
+    let member = InitialMember {
+        name: "a".to_owned(),
+        store_id: StoreId([b'a'; 16]),
+        public_key: [b'a'; 32],
+        address: "a:1".to_owned(),
+        zone: String::new(),
+    };
+    SystemCommand::BootstrapCluster(BootstrapCluster {
+        cluster: ClusterId([0xc1; 16]),
+        bootstrapped_at_ns: 1_700_000_000_000_000_000,
+        feature_level: 1,
+        replication_factor: 3,
+        data_shards: 8,
+        threshold: ledger_proof::Threshold::Majority,
+        domain: "test.ledger".to_owned(),
+        initial_members: vec![member],
+    })
+}
+
 fn commands() -> Vec<Vec<u8>> {
+    let namespace = |name: &str| {
+        SystemCommand::CreateNamespace(CreateNamespace { name: name.to_owned(), shard: None })
+    };
+    let vault =
+        CreateVault { namespace: NamespaceId(1), vault: None, retention: Retention::KEEP_ALL };
     let all = [
-        "found a",
-        "found a",
-        "shards 2 factor=3",
-        "namespace a",
-        "namespace b",
-        "namespace a",
-        "vault 1",
+        bootstrap(),
+        bootstrap(),
+        SystemCommand::CreateShards(CreateShards { count: 2, replication_factor: 3 }),
+        namespace("a"),
+        namespace("b"),
+        namespace("a"),
+        SystemCommand::CreateVault(vault),
     ];
-    let command = |step: &&str| {
-        let body = parse_command(step).encode().unwrap();
+    let command = |command: &SystemCommand| {
+        let body = command.encode().unwrap();
         let kind = CommandKind::System as u8;
         let (vault, owner_epoch) = (VaultRef::SYSTEM, OwnerEpoch(1));
         Command { kind, vault, owner_epoch, body: &body }.encode()

@@ -1,0 +1,11 @@
+//! The control plane, without I/O: the `_system` commands, replica placement, and the controllers.
+//!
+//! Time and all observations are inputs, so the simulator runs exactly the code that ships.
+
+pub mod members;
+pub mod planner;
+pub mod readiness;
+
+/// The commands of `_system`. They are a crate of their own because the shard state machine depends on them, while
+/// this crate depends on the state machine's types.
+pub use ledger_meta_commands as commands;
