@@ -4,6 +4,7 @@
 //! and uses no clock or randomness.
 
 pub mod access;
+mod backoff;
 mod ids;
 pub mod limits;
 mod operation;
@@ -12,6 +13,7 @@ mod share;
 mod state_key;
 mod validation;
 
+pub use backoff::Backoff;
 pub use ids::{
     ClusterId, Digest, NamespaceId, NodeId, OwnerEpoch, ReplicaId, ShardId, StoreId, TxId, VaultId,
     VaultRef,
