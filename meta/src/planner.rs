@@ -2,14 +2,12 @@
 //!
 //! It has the role of the scheduler in the Placement Driver of `TiKV`. Stages run in order of priority: lost replicas,
 //! voter counts, draining nodes, relocations, zone spread, balancing by bytes, balancing by writes, and splits. Leaders
-//! are balanced independently. The planner is a pure, stateless function. It plans against the cluster as it will be
-//! after all changes in progress have completed.
+//! are balanced independently. A plan is a pure function of a [`ClusterView`]. It is made against the cluster as it will
+//! be after all changes in progress have completed.
 //!
-//! The node's `cluster::planner` runs it, on the leader of `_system` only. A rejected command needs no retry, because
-//! the next plan starts from the current metadata. Nodes keep their last leader preferences while `_system` has no
-//! leader.
-//!
-//! Only one planner may be active at a time: two with different views would move replicas back and forth.
+//! [`Planner`] holds the state around it: it tracks node reports, decides which nodes may exit, and turns plans into
+//! `_system` commands. It plans on the leader of `_system` only, because two planners with different views would move
+//! replicas back and forth. Nodes keep their last leader preferences while `_system` has no leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,29 +21,44 @@ use ledger_router::placement::Voter;
 
 mod balance;
 mod blocker;
+mod delays;
 mod departures;
 mod draft;
 mod dry_run;
 mod health;
 mod layout;
 mod leaders;
+mod metadata;
 mod neighbors;
+mod preferences;
 mod receivers;
 mod repair;
+mod replies;
 mod reports;
+mod service;
+mod snapshot;
 mod splits;
+mod stuck_replicas;
 #[cfg(test)]
 mod tests;
+mod validation;
+mod wait;
 
 pub use blocker::PlanBlocker;
-pub use departures::Departures;
 pub use dry_run::{DryRun, PlanRequest, dry_run};
+pub use metadata::PlacementMetadata;
 pub use neighbors::check_nodes;
+pub use replies::{LEADERLESS_EXIT_AFTER, ReportReplies, ReportReply};
 pub use reports::{
     ArrivingReplica, BUSIEST_VAULTS_MAX, NodeReport, REPORT_INTERVAL, REPORT_TIMEOUT, ReportTable,
-    ShardLoad, StuckReplica,
+    SHARDS_REPORTED_MAX, SHARDS_WITH_VAULTS_MAX, ShardLoad, StuckReplica,
 };
+pub use service::{PlacementStatus, Planner, PlannerActions, PlannerConfig, SystemLeader};
+pub use snapshot::ClusterSnapshot;
+pub use stuck_replicas::{LaggingReplica, StuckReplicas};
+pub use wait::{Absence, Wait, WaitReason};
 
+use delays::find_waits;
 use draft::Draft;
 use layout::{Layout, Measure};
 use leaders::prefer_leaders;
@@ -67,7 +80,7 @@ pub struct PlannerSettings {
     pub feature_level: u32,
     /// How long a node must be unresponsive, or a replica stuck, before it is replaced: `LEDGER_NODE_LOST_TIMEOUT`.
     pub node_lost_after: Duration,
-    /// Nodes that an operator has declared lost. They are replaced after the same timeout, however many there are.
+    /// Nodes that an operator has declared lost. They are replaced after a short timeout, however many there are.
     pub confirmed_lost: BTreeSet<NodeId>,
     /// Writes per second at which a hot shard is split; `None` disables splits: `LEDGER_SPLIT_WRITES_PER_SECOND`.
     pub split_writes: Option<u64>,
@@ -88,6 +101,8 @@ pub struct ClusterView<'a> {
     pub settings: &'a PlannerSettings,
     /// The transit shards of relocations, each with the shard that it must be co-located with.
     pub neighbors: &'a BTreeMap<ShardId, Neighbor>,
+    /// Shards whose absent voters are replaced early, because they keep a stopping node from exiting.
+    pub blocking_shutdown: &'a BTreeSet<ShardId>,
 }
 
 /// Co-location constraint of a transit shard, which carries vaults to other nodes.
@@ -152,6 +167,8 @@ pub struct Plan {
     pub preferred: BTreeMap<ShardId, Voter>,
     /// Why needed changes are blocked. Truncated if there are many.
     pub blockers: Vec<PlanBlocker>,
+    /// What further changes are waiting for. Truncated if there are many.
+    pub waits: Vec<Wait>,
     /// The hot shard to split, if any. Vaults with about half of its writes move to a new shard on the same nodes.
     pub split: Option<ShardLoad>,
 }
@@ -165,7 +182,8 @@ pub fn plan(view: &ClusterView<'_>) -> Plan {
     let preferred = prefer_leaders(&layout);
     // Do not split while replicas move, because the load is about to change anyway.
     let split = if changes.is_empty() { find_split(view, &layout, &preferred) } else { None };
-    Plan { changes, preferred, blockers, split }
+    let waits = find_waits(view, &layout, &changes);
+    Plan { changes, preferred, blockers, waits, split }
 }
 
 /// Plans membership changes and applies them to the layout. Leaders do not affect the result, so a dry run can ignore

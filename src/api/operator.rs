@@ -24,7 +24,7 @@ use crate::api::admin::metadata_change::change_directory;
 use crate::api::service::{Api, methods};
 use crate::error::Failure;
 use crate::routing::{Call, Owner};
-use cluster_state::{plan, snapshot, wire_node, wire_shard};
+use cluster_state::{plan, snapshot, wire_node, wire_shard, wire_wait};
 
 /// Maximum number of data shards, the same as at bootstrap.
 const DATA_SHARDS_MAX: usize = 10_000;
@@ -53,10 +53,14 @@ impl Api {
             let led = snapshot.reports.led(snapshot.now);
             let is_listed =
                 |node: &NodeEntity| message.include_removed || node.state != NodeState::Removed;
-            let nodes = snapshot.nodes.iter().filter(|node| is_listed(node));
+            let nodes = snapshot.metadata.nodes.iter().filter(|node| is_listed(node));
+            let (status, now) = call.context.planner.status();
+            let waits =
+                status.waits.iter().map(|one| wire_wait(&snapshot.metadata.nodes, now, one));
             Ok(v1::ListNodesResponse {
                 nodes: nodes.map(|node| wire_node(&snapshot, &led, node)).collect(),
-                blockers: snapshot.blockers.iter().map(ToString::to_string).collect(),
+                blockers: status.blockers.iter().map(ToString::to_string).collect(),
+                waits: waits.collect(),
             })
         };
         call.serve(method::LIST_NODES, VaultRef::SYSTEM, message, local).await
@@ -178,7 +182,7 @@ async fn shards_locally(
 ) -> Result<Vec<v1::OperatedShard>, Failure> {
     let snapshot = snapshot(call).await?;
     let (led, context) = (snapshot.reports.led(snapshot.now), &call.context);
-    let shards = snapshot.shards.iter().filter(|shard| is_meant(shard.id));
+    let shards = snapshot.metadata.shards.iter().filter(|shard| is_meant(shard.id));
     Ok(shards.map(|shard| wire_shard(&snapshot, &led, context, shard)).collect())
 }
 
@@ -188,7 +192,8 @@ async fn add_locally(
     count: u32,
 ) -> Result<v1::AddShardsResponse, Failure> {
     let snapshot = snapshot(call).await?;
-    let existing = snapshot.shards.iter().filter(|shard| shard.id != ShardId::SYSTEM).count();
+    let existing =
+        snapshot.metadata.shards.iter().filter(|shard| shard.id != ShardId::SYSTEM).count();
     let wanted = existing + count as usize;
     if wanted > DATA_SHARDS_MAX {
         return Err(Failure::limit("count", "data_shards_max", wanted, DATA_SHARDS_MAX));

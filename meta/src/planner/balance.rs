@@ -4,6 +4,7 @@
 //! therefore recur, and rebalancing terminates. Differences within a tolerance cause no move.
 
 use std::collections::BinaryHeap;
+use std::time::Duration;
 
 use ledger_proof::system_entity::NodeState;
 use ledger_types::ShardId;
@@ -11,7 +12,7 @@ use ledger_types::ShardId;
 use super::PlanReason;
 use super::draft::Draft;
 use super::health::NodeHealth;
-use super::layout::{Measure, ShardLayout, VoterLayout};
+use super::layout::{LOAD_COOLDOWN, MOVE_COOLDOWN, Measure, ShardLayout, VoterLayout};
 use super::receivers::{Opening, Receivers, Shortage, Urgency};
 
 /// Byte imbalance is tolerated up to the heavier node's load divided by this, or up to its average shard size.
@@ -32,6 +33,13 @@ impl Measure {
         }
     }
 
+    fn cooldown(self) -> Duration {
+        match self {
+            Measure::Bytes => MOVE_COOLDOWN,
+            Measure::Writes => LOAD_COOLDOWN,
+        }
+    }
+
     fn reason(self) -> PlanReason {
         match self {
             Measure::Bytes => PlanReason::Bytes,
@@ -43,11 +51,11 @@ impl Measure {
 impl Draft<'_> {
     /// True if the shard may be rebalanced: it is not changing or pinned, its cooldown has passed, and all voters are
     /// alive.
-    fn may_rebalance(&self, shard: usize) -> bool {
+    fn may_rebalance(&self, shard: usize, cooldown: Duration) -> bool {
         let shard = &self.layout.shards[shard];
         !shard.is_changing
             && !shard.is_pinned
-            && shard.is_cooled_down
+            && shard.unchanged_for >= cooldown
             && shard.voters.iter().all(|voter| voter.is_alive)
     }
 
@@ -73,7 +81,7 @@ impl Draft<'_> {
             match self.receivers.find(self.layout, opening) {
                 Err(Shortage::Missing) => {}
                 Ok(target) if self.zone_peers(shard, target, source) >= peers => {}
-                Ok(target) if self.may_rebalance(shard) => {
+                Ok(target) if self.may_rebalance(shard, MOVE_COOLDOWN) => {
                     self.change(shard, &[target], &[source], PlanReason::Zone);
                 }
                 // The move will happen later and change node loads, so later stages must wait.
@@ -127,7 +135,7 @@ impl Draft<'_> {
             let shards = self.layout.nodes[source].shards.iter().copied();
             let movable = shards.filter(|shard| {
                 let weight = self.layout.weight(*shard, measure);
-                0 < weight && weight <= most && self.may_move(*shard, source, target)
+                0 < weight && weight <= most && self.may_move(measure, *shard, source, target)
             });
             let others = (measure == Measure::Writes).then(|| self.other_bytes(source, target));
             let movable = movable.filter(|shard| {
@@ -145,12 +153,12 @@ impl Draft<'_> {
         None
     }
 
-    fn may_move(&self, shard: usize, source: usize, target: usize) -> bool {
+    fn may_move(&self, measure: Measure, shard: usize, source: usize, target: usize) -> bool {
         // `_system` is placed by node ID, not by load.
         self.layout.shards[shard].id != ShardId::SYSTEM
             && self.layout.fits(target, shard)
             && self.zone_peers(shard, target, source) <= self.zone_peers(shard, source, source)
-            && self.may_rebalance(shard)
+            && self.may_rebalance(shard, measure.cooldown())
     }
 
     /// The minimum and maximum bytes of all other active nodes, including temporarily unresponsive ones.

@@ -9,13 +9,13 @@ use thiserror::Error;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum PlanBlocker {
-    #[error("node {node} does not exist")]
+    #[error("node ID {node} does not exist")]
     UnknownNode { node: NodeId },
     #[error(
         "this operation can cause split brain, so remote requests are rejected; run the command on a node"
     )]
     RemoteRequest,
-    #[error("node {node} was removed")]
+    #[error("node ID {node} was removed")]
     NodeRemoved { node: NodeId },
     #[error("cannot remove the last active node")]
     LastNode,
@@ -44,18 +44,18 @@ pub enum PlanBlocker {
     #[error("shard {shard} has no quorum: {alive} of {voters} voters are alive")]
     NoMajority { shard: ShardId, alive: usize, voters: usize },
     #[error(
-        "node {node} was recently reachable; shut it down permanently before declaring it lost"
+        "node ID {node} was recently reachable; shut it down permanently before declaring it lost"
     )]
     NodeAlive { node: NodeId },
     /// The state of the node's replicas is needed, but the node does not respond.
-    #[error("node {node} is unresponsive; start it, or declare it lost as well")]
+    #[error("node ID {node} is unresponsive; start it, or declare it lost as well")]
     NodeUnresponsive { node: NodeId },
     #[error("shard {shard} still has a quorum")]
     MajorityAlive { shard: ShardId },
     #[error("shard {shard} has no surviving replica; restore a backup into a new cluster")]
     ShardLost { shard: ShardId },
     #[error(
-        "node {node} has a more up-to-date log of shard {shard}; run the recovery on that node"
+        "node ID {node} has a more up-to-date log of shard {shard}; run the recovery on that node"
     )]
     OtherReplicaAhead { shard: ShardId, node: NodeId },
     #[error(
@@ -64,23 +64,16 @@ pub enum PlanBlocker {
     )]
     NoEligibleNode { shard: ShardId, nodes: usize, full: usize },
     #[error(
-        "node {node} of shard {shard} cannot take replicas now: it is unresponsive, recently started, or draining"
+        "node ID {node} of shard {shard} cannot take replicas now: it is unresponsive, recently started, or draining"
     )]
     NodeUnavailable { shard: ShardId, node: NodeId },
-    #[error("node {node} of shard {shard} has too little free disk space for the vaults")]
+    #[error("node ID {node} of shard {shard} has too little free disk space for the vaults")]
     NodeFull { shard: ShardId, node: NodeId },
-    /// So many nodes are unresponsive that a network partition is the likelier cause.
+    /// Moving a live replica would leave the shard dependent on the copy while it has no redundancy to spare.
     #[error(
-        "{silent} nodes are unresponsive, but at most {max} are replaced automatically; decommission those that are \
-         permanently lost"
+        "shard {shard} keeps its live replicas in place until its replica on node ID {node} recovers or is replaced"
     )]
-    ManyUnresponsiveNodes { silent: usize, max: usize },
-    /// A whole zone is unresponsive, so a network partition is the likelier cause.
-    #[error(
-        "all nodes of zone {zone:?} are unresponsive, and a whole zone is not replaced automatically; decommission \
-         those that are permanently lost"
-    )]
-    UnresponsiveZone { zone: String },
+    ReplicaDown { shard: ShardId, node: NodeId },
 }
 
 impl PlanBlocker {
@@ -106,8 +99,7 @@ impl PlanBlocker {
             PlanBlocker::NoEligibleNode { .. } => "NO_PLACE",
             PlanBlocker::NodeUnavailable { .. } => "NODE_UNAVAILABLE",
             PlanBlocker::NodeFull { .. } => "NODE_FULL",
-            PlanBlocker::ManyUnresponsiveNodes { .. } => "MANY_SILENT_NODES",
-            PlanBlocker::UnresponsiveZone { .. } => "SILENT_ZONE",
+            PlanBlocker::ReplicaDown { .. } => "REPLICA_DOWN",
         }
     }
 
@@ -123,6 +115,7 @@ impl PlanBlocker {
             | PlanBlocker::OtherReplicaAhead { shard, .. }
             | PlanBlocker::NoEligibleNode { shard, .. }
             | PlanBlocker::NodeUnavailable { shard, .. }
+            | PlanBlocker::ReplicaDown { shard, .. }
             | PlanBlocker::NodeFull { shard, .. } => Some(*shard),
             _ => None,
         }
@@ -137,6 +130,7 @@ impl PlanBlocker {
             | PlanBlocker::NodeUnresponsive { node }
             | PlanBlocker::OtherReplicaAhead { node, .. }
             | PlanBlocker::NodeUnavailable { node, .. }
+            | PlanBlocker::ReplicaDown { node, .. }
             | PlanBlocker::NodeFull { node, .. } => Some(*node),
             _ => None,
         }

@@ -1,35 +1,53 @@
 //! Safe shutdown: decides which stopping nodes may exit without costing a shard its quorum.
 //!
-//! A node that a quorum needs must wait, unless the whole cluster is being stopped.
+//! A node that a quorum needs must wait, unless the whole cluster is being stopped. If it has waited too long, the
+//! planner removes the cause: it replaces the shard's absent voters, and moves the node's own replicas only if the shard
+//! has too few voters to spare one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use ledger_proof::system_entity::{NodeEntity, NodeState, ShardEntity};
-use ledger_types::NodeId;
+use ledger_types::{NodeId, ShardId};
 
-use super::{REPORT_TIMEOUT, ReportTable};
+use super::ReportTable;
+use super::wait::{Wait, WaitReason};
 
-/// A node that has waited this long to exit is drained, assuming that no peer will return. A rolling restart is faster.
-const DRAINED_AFTER: Duration = Duration::from_secs(60);
+/// How long a shutdown waits for absent voters to return before the planner acts. A rolling restart is faster.
+pub(super) const SHUTDOWN_GRACE: Duration = Duration::from_secs(60);
 
-/// The nodes that requested to exit. Like the reports, this state is reset when `_system` elects a new leader.
+/// The nodes that requested to exit.
 #[derive(Clone, Debug, Default)]
-pub struct Departures {
+pub(super) struct Departures {
     allowed: BTreeSet<NodeId>,
-    waiting: BTreeMap<NodeId, Duration>,
+    requested_at: BTreeMap<NodeId, Duration>,
+}
+
+/// The nodes that may not exit yet, and what the planner must do about it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct BlockedShutdowns {
+    /// Shards whose absent voters must be replaced now.
+    pub(super) to_repair: BTreeSet<ShardId>,
+    /// Nodes whose replicas must move, because their shards need them even though no voter is absent.
+    pub(super) to_drain: BTreeSet<NodeId>,
+    pub(super) waits: Vec<Wait>,
 }
 
 impl Departures {
+    /// Records that a node is waiting to exit.
+    pub(super) fn request(&mut self, now: Duration, node: NodeId) {
+        self.requested_at.entry(node).or_insert(now);
+    }
+
     /// Records that a node is no longer stopping.
-    pub fn stays(&mut self, node: NodeId) {
+    pub(super) fn cancel(&mut self, node: NodeId) {
         self.allowed.remove(&node);
-        self.waiting.remove(&node);
+        self.requested_at.remove(&node);
     }
 
     /// True if the node may exit now: each of its shards keeps a quorum of live voters, or every live node is stopping.
-    pub fn may_leave(
+    pub(super) fn may_leave(
         &mut self,
         node: NodeId,
         now: Duration,
@@ -37,30 +55,64 @@ impl Departures {
         shards: &[Arc<ShardEntity>],
         reports: &ReportTable,
     ) -> bool {
-        self.waiting.entry(node).or_insert(now);
-        let is_gone =
-            |id: NodeId| reports.silence(now, id) > REPORT_TIMEOUT || self.allowed.contains(&id);
-        let is_up = |id: NodeId| !is_gone(id) && reports.report(id).is_some();
-        let members = nodes.iter().filter(|one| one.state != NodeState::Removed);
-        // A new leader of `_system` has no reports yet, so a missing report does not mean that a node is down.
-        let is_cluster_stopping =
-            members.map(|one| one.id).all(|id| is_gone(id) || self.waiting.contains_key(&id));
-        let stays = |id: &&NodeId| **id != node && is_up(**id);
-        let keeps_majority = |shard: &Arc<ShardEntity>| {
-            shard.voter_sets().iter().all(|set| set.iter().filter(stays).count() * 2 > set.len())
-        };
-        let mut own = shards.iter().filter(|shard| shard.replica_on(node).is_some());
-        let is_allowed = is_cluster_stopping || own.all(keeps_majority);
+        let mut members = nodes.iter().filter(|one| one.state != NodeState::Removed);
+        let is_cluster_stopping = members.all(|one| {
+            let is_waiting = self.requested_at.contains_key(&one.id);
+            reports.is_absent(now, one.id) || (is_waiting && reports.is_present(now, one.id))
+        });
+        let is_allowed = is_cluster_stopping
+            || !shards.iter().any(|shard| self.is_needed(node, shard, now, reports));
         if is_allowed {
             self.allowed.insert(node);
         }
         is_allowed
     }
 
-    /// Nodes that have waited so long to exit that their replicas must be moved elsewhere.
-    pub fn to_drain(&self, now: Duration) -> BTreeSet<NodeId> {
-        let waiting = self.waiting.iter().filter(|(node, _)| !self.allowed.contains(node));
-        let waiting = waiting.filter(|(_, since)| now.saturating_sub(**since) >= DRAINED_AFTER);
-        waiting.map(|(node, _)| *node).collect()
+    /// The shutdowns that wait for a quorum.
+    pub(super) fn blocked(
+        &self,
+        now: Duration,
+        shards: &[Arc<ShardEntity>],
+        reports: &ReportTable,
+    ) -> BlockedShutdowns {
+        let mut blocked = BlockedShutdowns::default();
+        let waiting = self.requested_at.iter().filter(|(node, _)| self.stays(**node, now, reports));
+        for (&node, &since) in waiting {
+            let needing = shards.iter().filter(|shard| self.is_needed(node, shard, now, reports));
+            let needing: Vec<&Arc<ShardEntity>> = needing.collect();
+            let Some(first) = needing.first() else { continue };
+            let until = Some(since + SHUTDOWN_GRACE).filter(|until| now < *until);
+            blocked
+                .waits
+                .push(Wait { reason: WaitReason::Shutdown { node, shard: first.id }, until });
+            if until.is_some() {
+                continue;
+            }
+            for shard in needing {
+                match shard.replicas.iter().all(|one| self.stays(one.node, now, reports)) {
+                    true => blocked.to_drain.insert(node),
+                    false => blocked.to_repair.insert(shard.id),
+                };
+            }
+        }
+        blocked
+    }
+
+    /// True if the node is up and has no permission to exit.
+    fn stays(&self, node: NodeId, now: Duration, reports: &ReportTable) -> bool {
+        reports.is_present(now, node) && !self.allowed.contains(&node)
+    }
+
+    /// True if the shard has a replica on the node, and no quorum without it.
+    fn is_needed(
+        &self,
+        node: NodeId,
+        shard: &ShardEntity,
+        now: Duration,
+        reports: &ReportTable,
+    ) -> bool {
+        let stays = |id: &&NodeId| **id != node && self.stays(**id, now, reports);
+        let loses_quorum = |set: &Vec<NodeId>| set.iter().filter(stays).count() * 2 <= set.len();
+        shard.replica_on(node).is_some() && shard.voter_sets().iter().any(loses_quorum)
     }
 }

@@ -58,6 +58,12 @@ pub fn dry_run(view: &ClusterView<'_>, request: &PlanRequest) -> Result<DryRun, 
         settings.confirmed_lost.extend(nodes);
     }
     let mut layout = Layout::new(&ClusterView { settings: &settings, ..*view });
+    // A stopping node may be waiting for exactly these absent nodes to be replaced, so it must not cause a rejection.
+    if let PlanRequest::Decommission(nodes) = request
+        && nodes.iter().all(|node| !view.reports.is_present(view.now, *node))
+    {
+        layout.expect_restarts();
+    }
     // Complete the changes in progress first. One that cannot complete is not caused by this request.
     layout.settle();
     let drained = match request {
@@ -93,9 +99,9 @@ fn find_remnant(
         return Some(PlanBlocker::ShardChanging { shard: remnant.id });
     }
     let is_about = |rejection: &&PlanBlocker| match rejection {
-        PlanBlocker::NoMajority { shard, .. } | PlanBlocker::FixedThreshold { shard, .. } => {
-            *shard == remnant.id
-        }
+        PlanBlocker::NoMajority { shard, .. }
+        | PlanBlocker::FixedThreshold { shard, .. }
+        | PlanBlocker::ReplicaDown { shard, .. } => *shard == remnant.id,
         _ => false,
     };
     Some(blockers.iter().find(is_about).cloned().unwrap_or_else(|| layout.no_eligible_node(index)))

@@ -10,19 +10,24 @@ use ledger_proof::Threshold;
 use ledger_proof::system_entity::{NodeEntity, NodeState, ShardEntity, ShardReplica};
 use ledger_types::{NodeId, ReplicaId, ShardId};
 
+use super::departures::SHUTDOWN_GRACE;
 use super::health::{Losses, NodeHealth, find_losses};
 use super::reports::{REPORT_TIMEOUT, SHARD_BYTES_MAX};
+use super::wait::Wait;
 use super::{
     ClusterView, Neighbor, PlanBlocker, PlanReason, REPLICATION_FACTOR_MAX, ReplicaChange,
 };
 use ledger_router::placement::Voter;
 
 /// How long a node must have reported steadily before it receives replicas or leaders.
-const STEADY_AFTER: Duration = Duration::from_secs(60);
+pub(super) const WARMUP: Duration = Duration::from_secs(30);
 /// How long five nodes must have reported steadily before `_system` grows to five voters.
-const SYSTEM_GROWS_AFTER: Duration = Duration::from_secs(600);
-/// Cooldown after a shard's last change before it may be rebalanced.
-const REBALANCE_COOLDOWN: Duration = Duration::from_secs(600);
+pub(super) const SYSTEM_GROWS_AFTER: Duration = Duration::from_secs(600);
+/// Cooldown after a shard's last change before it is moved for zone spread or bytes. It keeps a new shard in place
+/// until the vaults that it was created for begin to arrive.
+pub(super) const MOVE_COOLDOWN: Duration = Duration::from_secs(30);
+/// Cooldown before decisions by write load, which is a five-minute average and must reflect the last change.
+pub(super) const LOAD_COOLDOWN: Duration = Duration::from_secs(600);
 /// Maximum number of incoming replicas per node. Each one copies the whole state of its shard.
 pub(super) const INCOMING_PER_NODE_MAX: usize = 2;
 /// Fixed cost of a replica, for its share of the Raft log. It also makes empty shards spread by count.
@@ -52,7 +57,9 @@ pub(super) struct NodeLayout {
     /// True if the node may receive replicas and leaders.
     pub(super) is_eligible: bool,
     /// True if the node is eligible, or will be once it has reported for long enough.
-    is_suitable: bool,
+    pub(super) is_suitable: bool,
+    /// True if the node is active and stopping, and will be suitable again if it restarts.
+    is_restarting: bool,
     /// True if leadership must be transferred away from the node.
     pub(super) is_leaving: bool,
     /// True if the node has been steady for long enough to count towards the size of `_system`.
@@ -91,7 +98,8 @@ pub(super) struct ShardLayout {
     pub(super) is_changing: bool,
     /// The voter counts before the change in progress, if there is one.
     old_votes: Votes,
-    pub(super) is_cooled_down: bool,
+    /// Time since the shard's voters or vaults last changed.
+    pub(super) unchanged_for: Duration,
     /// For a transit shard, the shard that it must be co-located with.
     pub(super) neighbor: Option<ShardId>,
     /// True if the transit shard must not move yet.
@@ -139,6 +147,8 @@ pub(super) struct Layout {
     pub(super) threshold: Threshold,
     /// Blockers that were found while building the layout.
     pub(super) blockers: Vec<PlanBlocker>,
+    /// The unresponsive nodes that are not lost yet.
+    pub(super) down_nodes: Vec<Wait>,
     next_replica_id: u64,
 }
 
@@ -167,7 +177,8 @@ impl Layout {
             established: 0,
             factor,
             threshold: view.settings.threshold,
-            blockers: losses.rejection.into_iter().collect(),
+            blockers: Vec::new(),
+            down_nodes: losses.waits,
             next_replica_id: 0,
         };
         layout.count_nodes();
@@ -194,7 +205,7 @@ impl Layout {
         for replica in &entity.replicas {
             let unknown = PlanBlocker::UnknownNode { node: replica.node };
             let node = self.index_of(replica.node).ok_or(unknown)?;
-            let voter = self.voter_layout(view, replica, node);
+            let voter = self.voter_layout(view, entity.id, replica, node);
             if replica.in_old_set {
                 old.push(voter);
             }
@@ -216,13 +227,12 @@ impl Layout {
             leaving,
             is_changing,
             old_votes: Votes::of(&old),
-            is_cooled_down: view.reports.rest(view.now, entity.id, entity.epoch)
-                >= REBALANCE_COOLDOWN,
+            unchanged_for: view.reports.unchanged_for(view.now, entity.id, entity.epoch),
             neighbor: neighbor.map(|neighbor| neighbor.shard),
             is_held: neighbor.is_some_and(|neighbor| neighbor.is_held),
             is_pinned: neighbor.is_some() || view.neighbors.values().any(is_neighbor),
             leader: leader.and_then(|(node, _)| self.index_of(node)),
-            is_leader_cooled_down: leader.is_some_and(|(_, since)| since >= REBALANCE_COOLDOWN),
+            is_leader_cooled_down: leader.is_some_and(|(_, since)| since >= LOAD_COOLDOWN),
             bytes: bytes.min(SHARD_BYTES_MAX) + LOG_BYTES,
             writes: load.writes_per_second,
         })
@@ -231,17 +241,21 @@ impl Layout {
     fn voter_layout(
         &self,
         view: &ClusterView<'_>,
+        shard: ShardId,
         replica: &ShardReplica,
         node: usize,
     ) -> VoterLayout {
         let health = self.nodes[node].health;
         let stuck = view.reports.stuck(replica.node, replica.replica_id);
+        let blocks_shutdown = view.blocking_shutdown.contains(&shard)
+            && view.reports.silence(view.now, replica.node) >= SHUTDOWN_GRACE;
         VoterLayout {
             node,
             replica_id: replica.replica_id,
             is_incoming: false,
             is_alive: health >= NodeHealth::Unsteady && stuck.is_none(),
             is_lost: health == NodeHealth::Lost
+                || blocks_shutdown
                 || stuck.is_some_and(|duration| duration >= view.settings.node_lost_after),
         }
     }
@@ -315,7 +329,7 @@ impl Layout {
     }
 
     /// The minimum and maximum number of voters that the shard should have. Lost nodes change neither bound, so that
-    /// losing one replica never causes the removal of another.
+    /// losing one replica never causes the removal of a live one.
     pub(super) fn wanted_voters(&self, shard: usize) -> (usize, usize) {
         let active = self.active;
         let voters = self.shards[shard].voters.len();
@@ -478,7 +492,13 @@ impl Layout {
         node.state = NodeState::Draining;
         (node.is_eligible, node.is_suitable, node.is_established, node.is_leaving) =
             (false, false, false, true);
+        node.is_restarting = false;
         self.count_nodes();
+    }
+
+    /// For dry runs: assumes that stopping nodes restart, and can then receive replicas.
+    pub(super) fn expect_restarts(&mut self) {
+        self.nodes.iter_mut().for_each(|node| node.is_suitable |= node.is_restarting);
     }
 
     /// For dry runs: completes every change in progress that can complete, and ends all cooldowns.
@@ -493,7 +513,7 @@ impl Layout {
         }
         self.count_nodes();
         for shard in &mut self.shards {
-            shard.is_cooled_down = true;
+            shard.unchanged_for = Duration::MAX;
             let is_stopped = shard.voters.iter().any(|voter| voter.is_incoming && !voter.is_alive);
             let votes = Votes::of(&shard.voters);
             let can_end = votes.is_majority() && shard.old_votes.is_majority() && !is_stopped;
@@ -528,7 +548,7 @@ fn node_layout(
         NodeHealth::Lost
     } else if view.reports.silence(view.now, node.id) > REPORT_TIMEOUT || report.is_none() {
         NodeHealth::Quiet
-    } else if steady_for < STEADY_AFTER {
+    } else if steady_for < WARMUP {
         NodeHealth::Unsteady
     } else {
         NodeHealth::Steady
@@ -548,6 +568,7 @@ fn node_layout(
         health,
         is_eligible,
         is_suitable,
+        is_restarting: is_stopping && is_able && node.state == NodeState::Active,
         is_leaving,
         is_established: is_eligible && steady_for >= SYSTEM_GROWS_AFTER,
         incoming: 0,

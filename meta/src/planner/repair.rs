@@ -1,7 +1,8 @@
 //! Repair stages of the planner, which take priority over rebalancing: lost replicas, voter counts and draining nodes.
 //!
-//! Losing a replica never reduces a shard's voter count, unless the lost replica's node is draining. Every change of
-//! `_system` keeps at least one previous voter, which signs for the new ones.
+//! A live replica is never moved while another one of its shard is down. Losing a replica never reduces a data shard's
+//! voter count, unless the lost replica's node is draining. Every change of `_system` keeps at least one previous voter,
+//! which signs for the new ones.
 
 use ledger_proof::Threshold;
 use ledger_proof::system_entity::NodeState;
@@ -11,6 +12,9 @@ use super::draft::Draft;
 use super::layout::{Measure, ShardLayout, VoterLayout, odd_up_to};
 use super::receivers::Urgency;
 use super::{PlanBlocker, PlanReason};
+
+/// Number of voters below which lost voters of `_system` are kept until they can be replaced.
+const SYSTEM_VOTERS_MIN: usize = 3;
 
 impl Draft<'_> {
     /// Runs all repair stages in order.
@@ -39,6 +43,11 @@ impl Draft<'_> {
         voters.filter(|voter| is_meant(voter)).map(|voter| voter.node).collect()
     }
 
+    /// True if some node can take a replica of the shard. A busy node counts, because it can take it later.
+    fn has_target(&self, shard: usize) -> bool {
+        (0..self.layout.nodes.len()).any(|node| self.layout.fits(node, shard))
+    }
+
     /// Replaces lost learners. This is the only change allowed during another one, which would otherwise never
     /// complete.
     fn replace_lost_incoming(&mut self) {
@@ -50,9 +59,7 @@ impl Draft<'_> {
             if lost.is_empty() {
                 continue;
             }
-            // A busy node counts, because it can take the replica later.
-            let has_place = (0..self.layout.nodes.len()).any(|node| self.layout.fits(node, shard));
-            match has_place {
+            match self.has_target(shard) {
                 true => self.replace(shard, &lost, PlanReason::LostIncoming),
                 false => self.give_up_incoming(shard, lost),
             }
@@ -92,8 +99,24 @@ impl Draft<'_> {
         }
         shards.sort_unstable();
         for (_, shard, lost) in shards {
-            self.replace(shard, &lost, PlanReason::LostReplica);
+            if self.should_shrink(shard, lost.len()) {
+                self.change(shard, &[], &lost, PlanReason::LostReplica);
+            } else {
+                self.replace(shard, &lost, PlanReason::LostReplica);
+            }
         }
+    }
+
+    /// True if `_system` should drop its lost voters because no node can replace them. Three live voters of five
+    /// tolerate no further failure, whereas three of three tolerate one.
+    fn should_shrink(&self, shard: usize, lost: usize) -> bool {
+        let ShardLayout { id, voters, .. } = &self.layout.shards[shard];
+        let rest = voters.len() - lost;
+        *id == ShardId::SYSTEM
+            && self.layout.threshold == Threshold::Majority
+            && rest >= SYSTEM_VOTERS_MIN
+            && odd_up_to(rest) == rest
+            && !self.has_target(shard)
     }
 
     /// Adds voters up to each shard's target, as far as nodes are available, keeping the count odd.
@@ -159,11 +182,24 @@ impl Draft<'_> {
         for shard in self.settled_shards() {
             let is_draining =
                 |voter: &VoterLayout| self.layout.nodes[voter.node].state == NodeState::Draining;
-            let leaving = self.nodes_of(shard, is_draining);
-            if !leaving.is_empty() {
+            let mut leaving = self.nodes_of(shard, is_draining);
+            if leaving.is_empty() {
+                continue;
+            }
+            let down = self.nodes_of(shard, |voter| !voter.is_alive);
+            leaving.retain(|node| down.is_empty() || down.contains(node));
+            if leaving.is_empty() {
+                self.note_replica_down(shard, down[0]);
+            } else {
                 self.drain_shard(shard, leaving);
             }
         }
+    }
+
+    fn note_replica_down(&mut self, shard: usize, node: usize) {
+        let no_quorum = self.layout.find_rejection(shard, &[], &[]);
+        let (shard, node) = (self.layout.shards[shard].id, self.layout.nodes[node].id);
+        self.note(no_quorum.unwrap_or(PlanBlocker::ReplicaDown { shard, node }));
     }
 
     fn drain_shard(&mut self, shard: usize, mut leaving: Vec<usize>) {

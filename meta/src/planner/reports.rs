@@ -1,8 +1,8 @@
-//! Node reports (heartbeats with load statistics), and the table in which the leader of `_system` tracks them.
+//! Node reports (heartbeats with load statistics), and the table in which each voter of `_system` tracks them.
 //!
 //! The table records the latest reports, how long each node has reported without a gap, and when each shard last
-//! changed. It is soft state: a new leader starts with an empty table and measures all durations from then on. The
-//! caller supplies the time, and the planner interprets the durations.
+//! changed. It is soft state that outlives leader elections, but not the process. The caller supplies the time, and the
+//! planner interprets the durations.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -18,12 +18,16 @@ pub const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 pub const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum number of vaults in the report of a shard.
 pub const BUSIEST_VAULTS_MAX: usize = 10;
+/// Maximum number of shards in each list of a report.
+pub const SHARDS_REPORTED_MAX: usize = 10_000;
+/// Number of shards, those with the most writes, for which a report lists the busiest vaults.
+pub const SHARDS_WITH_VAULTS_MAX: usize = 64;
 /// Upper bounds for reported values, so that no report can overflow a sum.
 pub(super) const SHARD_BYTES_MAX: u64 = 1 << 40;
 const SHARD_RATE_MAX: u64 = 1 << 32;
 
 /// A node's status, sent every [`REPORT_INTERVAL`].
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[allow(missing_docs, reason = "fields are named after what they hold")]
 pub struct NodeReport {
     pub node: NodeId,
@@ -31,9 +35,13 @@ pub struct NodeReport {
     pub disk_free_bytes: u64,
     /// True if the node is shutting down.
     pub is_stopping: bool,
+    /// True if the node is waiting for permission to exit.
+    pub wants_to_exit: bool,
     /// The highest feature level that the node supports.
     pub feature_level: u32,
     pub led: Vec<ShardLoad>,
+    /// The leaders that the node's other replicas follow.
+    pub followed: Vec<(ShardId, NodeId)>,
     /// Local replicas that make no progress.
     pub stuck: Vec<StuckReplica>,
     /// Local replicas that are receiving a snapshot.
@@ -98,6 +106,8 @@ pub struct ArrivingReplica {
 #[derive(Clone, Debug)]
 pub struct ReportTable {
     began_at: Duration,
+    /// When this node last became the leader of `_system`.
+    term_began_at: Duration,
     nodes: BTreeMap<NodeId, NodeRecord>,
     leaders: BTreeMap<ShardId, LeaderRecord>,
     /// The leader that each voter follows, and when the voter reported it.
@@ -109,6 +119,8 @@ pub struct ReportTable {
 struct NodeRecord {
     last_contact_at: Duration,
     steady_since: Duration,
+    /// True if the report arrived in the current term.
+    is_current: bool,
     report: NodeReport,
 }
 
@@ -123,18 +135,16 @@ struct LeaderRecord {
 #[derive(Clone, Copy, Debug)]
 struct EpochRecord {
     epoch: u64,
-    /// When the shard last changed; `None` if it never has.
+    /// When the shard last changed; `None` if that was before the current term.
     since: Option<Duration>,
 }
 
-/// The epoch of a shard whose replicas have never changed.
-const FIRST_EPOCH: u64 = 1;
-
 impl ReportTable {
-    /// Creates an empty table for a new leader of `_system`. All times must come from the same monotonic clock.
+    /// Creates an empty table. All times must come from the same monotonic clock.
     pub fn new(now: Duration) -> ReportTable {
         ReportTable {
             began_at: now,
+            term_began_at: now,
             nodes: BTreeMap::new(),
             leaders: BTreeMap::new(),
             followed: BTreeMap::new(),
@@ -142,9 +152,29 @@ impl ReportTable {
         }
     }
 
+    /// Records that this node has become the leader of `_system`. Only a leader observes shards, so their cooldowns end.
+    pub fn begin_term(&mut self, now: Duration) {
+        self.term_began_at = now;
+        self.nodes.values_mut().for_each(|record| record.is_current = false);
+        self.epochs.clear();
+    }
+
+    /// When this node last became the leader of `_system`.
+    pub fn term_began_at(&self) -> Duration {
+        self.term_began_at
+    }
+
+    /// How long the table has been collecting reports.
+    pub fn age(&self, now: Duration) -> Duration {
+        now.saturating_sub(self.began_at)
+    }
+
     /// Records a report. The caller must have authenticated its sender.
     pub fn receive(&mut self, now: Duration, mut report: NodeReport) {
         let node = report.node;
+        for (shard, leader) in std::mem::take(&mut report.followed) {
+            self.followed.insert((shard, node), (leader, now));
+        }
         for load in std::mem::take(&mut report.led) {
             self.receive_load(now, node, load);
         }
@@ -152,23 +182,12 @@ impl ReportTable {
         let steady_since = match self.nodes.get(&node) {
             Some(record) if !is_pause(record.last_contact_at) => record.steady_since,
             // Nodes that were up all along become steady together, regardless of the order of their first reports to a
-            // new leader.
+            // new table.
             None if !is_pause(self.began_at) => self.began_at,
             _ => now,
         };
-        self.nodes.insert(node, NodeRecord { last_contact_at: now, steady_since, report });
-    }
-
-    /// Records the leaders that a node follows in the shards where it is a voter.
-    pub fn receive_followed(
-        &mut self,
-        now: Duration,
-        node: NodeId,
-        followed: impl IntoIterator<Item = (ShardId, NodeId)>,
-    ) {
-        for (shard, leader) in followed {
-            self.followed.insert((shard, node), (leader, now));
-        }
+        let record = NodeRecord { last_contact_at: now, steady_since, is_current: true, report };
+        self.nodes.insert(node, record);
     }
 
     fn receive_load(&mut self, now: Duration, node: NodeId, load: ShardLoad) {
@@ -208,8 +227,7 @@ impl ReportTable {
         let is_first = self.epochs.is_empty();
         let epochs = shards.iter().map(|shard| {
             let before = self.epochs.get(&shard.id).filter(|before| before.epoch == shard.epoch);
-            let is_bootstrapped = is_first && shard.epoch == FIRST_EPOCH;
-            let since = before.map_or((!is_bootstrapped).then_some(now), |before| before.since);
+            let since = before.map_or((!is_first).then_some(now), |before| before.since);
             (shard.id, EpochRecord { epoch: shard.epoch, since })
         });
         self.epochs = epochs.collect();
@@ -222,11 +240,25 @@ impl ReportTable {
         self.nodes.get(&node).map(|record| &record.report)
     }
 
-    /// Time since the node's last report.
+    /// When the node's last report arrived.
+    pub fn last_report_at(&self, node: NodeId) -> Option<Duration> {
+        self.nodes.get(&node).map(|record| record.last_contact_at)
+    }
+
+    /// Time since the node's last report, or the age of the table if there was none.
     pub fn silence(&self, now: Duration, node: NodeId) -> Duration {
-        let last_contact_at =
-            self.nodes.get(&node).map_or(self.began_at, |record| record.last_contact_at);
-        now.saturating_sub(last_contact_at)
+        now.saturating_sub(self.last_report_at(node).unwrap_or(self.began_at))
+    }
+
+    /// True if the node has reported recently and in the current term. An earlier leader may have allowed it to exit.
+    pub fn is_present(&self, now: Duration, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|record| record.is_current)
+            && self.silence(now, node) <= REPORT_TIMEOUT
+    }
+
+    /// True if the node is unresponsive, and has had the time to report in the current term.
+    pub fn is_absent(&self, now: Duration, node: NodeId) -> bool {
+        self.silence(now, node).min(now.saturating_sub(self.term_began_at)) > REPORT_TIMEOUT
     }
 
     /// How long a node has reported without a gap; zero if it is unresponsive now.
@@ -262,15 +294,15 @@ impl ReportTable {
     }
 
     /// Restarts a shard's cooldown because vaults are moving in or out, which invalidates earlier measurements.
-    pub fn disturb(&mut self, now: Duration, shard: ShardId) {
+    pub fn restart_cooldown(&mut self, now: Duration, shard: ShardId) {
         if let Some(record) = self.epochs.get_mut(&shard) {
             record.since = Some(now);
         }
     }
 
-    /// How long the shard has had this epoch and its vaults, as far as this table knows. A shard that was present from
-    /// the start and has never changed has no cooldown, so the first nodes that join get replicas immediately.
-    pub fn rest(&self, now: Duration, shard: ShardId, epoch: u64) -> Duration {
+    /// How long the shard has had this epoch and its vaults. `Duration::MAX` if it has not changed in the current term,
+    /// so that a leader election never restarts a cooldown.
+    pub fn unchanged_for(&self, now: Duration, shard: ShardId, epoch: u64) -> Duration {
         let record = self.epochs.get(&shard).filter(|record| record.epoch == epoch);
         record.map_or(Duration::ZERO, |record| {
             record.since.map_or(Duration::MAX, |since| now.saturating_sub(since))
@@ -291,22 +323,15 @@ mod tests {
     const SHARD: ShardId = ShardId(3);
 
     fn leads(table: &mut ReportTable, seconds: u64, node: u64, term: u64) {
-        let report = NodeReport {
-            node: NodeId(node),
-            disk_used_bytes: 0,
-            disk_free_bytes: 0,
-            is_stopping: false,
-            feature_level: 2,
-            led: vec![ShardLoad { shard: SHARD, term, ..ShardLoad::default() }],
-            stuck: Vec::new(),
-            arriving: Vec::new(),
-        };
+        let led = vec![ShardLoad { shard: SHARD, term, ..ShardLoad::default() }];
+        let report = NodeReport { node: NodeId(node), led, ..NodeReport::default() };
         table.receive(Duration::from_secs(seconds), report);
     }
 
     fn follows(table: &mut ReportTable, seconds: u64, node: u64, leader: u64) {
-        let followed = [(SHARD, NodeId(leader))];
-        table.receive_followed(Duration::from_secs(seconds), NodeId(node), followed);
+        let followed = vec![(SHARD, NodeId(leader))];
+        let report = NodeReport { node: NodeId(node), followed, ..NodeReport::default() };
+        table.receive(Duration::from_secs(seconds), report);
     }
 
     fn leader(table: &ReportTable, seconds: u64) -> Option<u64> {

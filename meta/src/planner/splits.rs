@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use ledger_types::{NodeId, ShardId, VaultRef};
 
 use super::balance::WRITES_TOLERANCE_PART;
-use super::layout::{Layout, ShardLayout};
+use super::layout::{LOAD_COOLDOWN, Layout, ShardLayout};
 use super::{ClusterView, PlannerSettings, ShardLoad};
 use ledger_router::placement::Voter;
 
@@ -113,7 +113,7 @@ fn is_quiet(shard: &ShardLayout) -> bool {
     shard.id != ShardId::SYSTEM
         && !shard.is_changing
         && !shard.is_pinned
-        && shard.is_cooled_down
+        && shard.unchanged_for >= LOAD_COOLDOWN
         && shard.is_leader_cooled_down
         && shard.voters.iter().all(|voter| voter.is_alive)
 }

@@ -5,16 +5,18 @@ use ledger_types::{ReplicaId, StoreId, VaultRef};
 
 use super::*;
 
-mod departures;
 mod neighbors;
 mod properties;
 mod rejections;
 mod rules;
+mod scaling;
+mod service;
 mod splits;
 mod stages;
 
 /// Maximum number of rounds in which an undisturbed cluster must converge.
 const ROUNDS_MAX: usize = 400;
+static NO_SHARDS: BTreeSet<ShardId> = BTreeSet::new();
 
 /// A model cluster that executes the plans.
 #[derive(Clone)]
@@ -122,13 +124,10 @@ impl Cluster {
     fn short_report(&self, node: NodeId) -> NodeReport {
         NodeReport {
             node,
-            disk_used_bytes: 0,
             disk_free_bytes: self.disk_bytes,
             is_stopping: self.stopping.contains(&node),
             feature_level: 1,
-            led: Vec::new(),
-            stuck: Vec::new(),
-            arriving: Vec::new(),
+            ..NodeReport::default()
         }
     }
 
@@ -193,6 +192,7 @@ impl Cluster {
             reports: &self.reports,
             settings: &self.settings,
             neighbors: &self.neighbors,
+            blocking_shutdown: &NO_SHARDS,
         }
     }
 

@@ -87,7 +87,7 @@ pub(super) async fn follow(
     };
     let blocker = match blocker {
         Some(blocker) => blocker.to_string(),
-        None => placement_blocker(call, &known).await,
+        None => placement_blocker(call, &known),
     };
     let steps = steps(call, known.source, Some(known.transit), known.target, stage, 0);
     let response = move_response(owner, first_epoch, Duration::ZERO, blocker);
@@ -96,10 +96,10 @@ pub(super) async fn follow(
 
 /// Describes what keeps the planner from moving the replicas of the transit shard, the temporary shard that carries the
 /// vaults to the new nodes. Empty if nothing does.
-async fn placement_blocker(call: &Call, relocation: &RelocationEntity) -> String {
-    let Some(snapshot) = call.context.planner.snapshot().await else { return String::new() };
+fn placement_blocker(call: &Call, relocation: &RelocationEntity) -> String {
+    let (status, _) = call.context.planner.status();
     let shards = [relocation.transit, relocation.target].map(Some);
-    let blocker = snapshot.blockers.iter().find(|blocker| shards.contains(&blocker.shard()));
+    let blocker = status.blockers.iter().find(|blocker| shards.contains(&blocker.shard()));
     blocker.map(ToString::to_string).unwrap_or_default()
 }
 

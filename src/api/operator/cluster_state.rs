@@ -5,14 +5,16 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use ledger_meta::planner::{DryRun, PlanRequest, ReplicaChange, check_nodes, dry_run};
+use ledger_meta::planner::{
+    ClusterSnapshot, DryRun, PlanRequest, ReplicaChange, Wait, check_nodes, dry_run,
+};
 use ledger_proof::system_entity::{NodeEntity, NodeState, ReplicaRole, ShardEntity, ShardReplica};
 use ledger_proto::v1;
 use ledger_types::limits::PAGE_ITEMS_MAX;
 use ledger_types::{NodeId, ShardId, VaultRef};
 
-use crate::cluster::planner::ClusterSnapshot;
 use crate::cluster::relocations::relocation_target;
 use crate::context::NodeContext;
 use crate::error::Failure;
@@ -32,7 +34,7 @@ pub(super) fn wire_node(
     led: &LedShards,
     node: &NodeEntity,
 ) -> v1::OperatedNode {
-    let is_leaving = snapshot.decommissioned.contains(&node.id);
+    let is_leaving = snapshot.metadata.decommissioned.contains(&node.id);
     let membership = match node.state {
         NodeState::Active => v1::NodeMembership::Active,
         NodeState::Draining if is_leaving => v1::NodeMembership::Decommissioning,
@@ -42,8 +44,9 @@ pub(super) fn wire_node(
     let report = snapshot.reports.report(node.id);
     let silence = snapshot.reports.silence(snapshot.now, node.id).as_millis();
     let (leaders, writes_per_second) = led.get(&node.id).copied().unwrap_or_default();
-    let replicas = snapshot.shards.iter().filter(|shard| shard.replica_on(node.id).is_some());
-    let leftovers = snapshot.leftovers.get(&node.id).copied().unwrap_or(0);
+    let replicas =
+        snapshot.metadata.shards.iter().filter(|shard| shard.replica_on(node.id).is_some());
+    let leftovers = snapshot.metadata.tombstones.get(&node.id).copied().unwrap_or(0);
     v1::OperatedNode {
         node_id: node.id.0,
         name: node.name.clone(),
@@ -61,6 +64,32 @@ pub(super) fn wire_node(
     }
 }
 
+/// Converts a wait. `now` is on the planner's clock.
+pub(super) fn wire_wait(
+    nodes: &[Arc<NodeEntity>],
+    now: Duration,
+    wait: &Wait,
+) -> v1::PlacementWait {
+    let rounded_up =
+        |time: Duration| time.as_secs().saturating_add((time.subsec_nanos() > 0).into());
+    v1::PlacementWait {
+        reason: wait.reason.name().to_owned(),
+        description: wait.reason.describe(|node| name_of(nodes, node)),
+        remaining_seconds: wait.remaining(now).map(rounded_up),
+    }
+}
+
+/// What placement is waiting for, followed by what blocks it. Empty unless this node leads `_system`.
+pub(in crate::api) fn placement_waits(context: &NodeContext) -> Vec<v1::PlacementWait> {
+    let ((status, now), nodes) = (context.planner.status(), context.directory.copy.nodes());
+    let blockers = status.blockers.iter().map(|blocker| v1::PlacementWait {
+        reason: blocker.name().to_owned(),
+        description: blocker.to_string(),
+        remaining_seconds: None,
+    });
+    status.waits.iter().map(|wait| wire_wait(&nodes, now, wait)).chain(blockers).collect()
+}
+
 pub(super) fn wire_shard(
     snapshot: &ClusterSnapshot,
     led: &LedShards,
@@ -69,7 +98,7 @@ pub(super) fn wire_shard(
 ) -> v1::OperatedShard {
     let names = |is_meant: fn(&ShardReplica) -> bool| -> Vec<String> {
         let replicas = shard.replicas.iter().filter(|replica| is_meant(replica));
-        replicas.map(|replica| name_of(&snapshot.nodes, replica.node)).collect()
+        replicas.map(|replica| name_of(&snapshot.metadata.nodes, replica.node)).collect()
     };
     let leader = snapshot.reports.leader(snapshot.now, shard.id).map(|(leader, _)| leader);
     let load = snapshot.reports.load(shard.id);
@@ -78,7 +107,7 @@ pub(super) fn wire_shard(
     v1::OperatedShard {
         shard: shard.id.0,
         nodes: names(|replica| replica.in_new_set),
-        leader: leader.map(|leader| name_of(&snapshot.nodes, leader)).unwrap_or_default(),
+        leader: leader.map(|leader| name_of(&snapshot.metadata.nodes, leader)).unwrap_or_default(),
         vaults: context.directory.vault_count(shard.id),
         bytes: load.bytes,
         writes_per_second: load.writes_per_second,
@@ -103,7 +132,7 @@ fn copies(snapshot: &ClusterSnapshot, shard: &ShardEntity) -> Vec<v1::ReplicaCop
     let copies = added.filter_map(|replica| {
         let mut arriving = snapshot.reports.report(replica.node)?.arriving.iter();
         let copy = arriving.find(|copy| copy.shard == shard.id)?;
-        let node = name_of(&snapshot.nodes, replica.node);
+        let node = name_of(&snapshot.metadata.nodes, replica.node);
         Some(v1::ReplicaCopy { node, received_bytes: copy.received_bytes, bytes: copy.bytes })
     });
     copies.collect()
@@ -164,8 +193,12 @@ pub(super) async fn plan(
 fn wire_plan(snapshot: &ClusterSnapshot, run: &DryRun) -> v1::MovePlan {
     let wire_move = |change: &ReplicaChange| v1::PlannedMove {
         shard: change.shard.0,
-        from: change.remove.iter().map(|voter| name_of(&snapshot.nodes, voter.node)).collect(),
-        to: change.add.iter().map(|node| name_of(&snapshot.nodes, *node)).collect(),
+        from: change
+            .remove
+            .iter()
+            .map(|voter| name_of(&snapshot.metadata.nodes, voter.node))
+            .collect(),
+        to: change.add.iter().map(|node| name_of(&snapshot.metadata.nodes, *node)).collect(),
         bytes: change.bytes * change.add.len() as u64,
     };
     v1::MovePlan {

@@ -1,20 +1,22 @@
 //! Sends this node's periodic report to the leader of `_system`, and applies the leader preferences in the response.
 //!
-//! A response counts only if a quorum of voters names its sender as the leader. The node keeps its last preferences
-//! while `_system` has no leader.
+//! The node keeps its last preferences while `_system` has no leader.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use ledger_meta::planner::{REPORT_INTERVAL, REPORT_TIMEOUT};
+use ledger_meta::members::CATCH_UP_ENTRIES_MAX;
+use ledger_meta::planner::{
+    LEADERLESS_EXIT_AFTER, LaggingReplica, REPORT_INTERVAL, REPORT_TIMEOUT, ReportReplies,
+    ReportReply, SHARDS_REPORTED_MAX, StuckReplicas,
+};
 use ledger_proto::internal::reports_client::ReportsClient;
 use ledger_proto::internal::{
     ArrivingReplica, FollowedLeader, ReportRequest, ReportResponse, StuckReplica,
 };
-use ledger_shard::{DiskSpace, Store};
-use ledger_types::{NodeId, ReplicaId, ShardId};
+use ledger_shard::{DiskSpace, ReplicaStatus, Store};
+use ledger_types::{Backoff, NodeId, ShardId};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tonic::Request;
@@ -22,25 +24,20 @@ use tracing::debug;
 
 use super::clock::PlannerClock;
 use super::shard_loads::ShardLoads;
-use super::stuck_replicas::{LaggingReplica, StuckReplicas, is_lagging};
-use super::{ClusterPlanner, SHARDS_REPORTED_MAX};
-use crate::cluster::majority::VoterSets;
+use super::{ClusterPlanner, wire};
 use crate::cluster::{ClusterAccess, feature_level};
 use crate::lifecycle::readiness::Readiness;
 use crate::transport::forwarding_proof::FORWARDED_BY;
 use crate::transport::snapshots::{FetchProgress, Fetcher};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Initial backoff after a report that no leader accepted. It doubles up to the report interval.
-const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
-/// A stopping node exits after `_system` has had no leader for this long. The other nodes were presumably stopped too,
-/// and the last one has no leader to ask.
-const LEADERLESS_TIME: Duration = Duration::from_secs(30);
+/// Backoff after a report that no leader accepted.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), REPORT_INTERVAL);
 
 /// Sends this node's reports.
 pub struct Reporter {
     access: ClusterAccess,
-    /// Receives this node's reports directly while it leads `_system`.
+    /// Receives this node's reports directly while it is a voter of `_system`.
     planner: Arc<ClusterPlanner>,
     store: Arc<Store>,
     fetcher: Arc<Fetcher>,
@@ -96,7 +93,7 @@ impl Reporter {
     /// Reports for as long as the node runs. On a node without a replica of `_system`, the responses also serve as
     /// quorum contact, which is recorded in `readiness`.
     pub async fn run(self: Arc<Reporter>, readiness: Arc<Readiness>) {
-        let mut retry_pause = RETRY_PAUSE_MIN;
+        let mut backoff = RETRY_BACKOFF;
         let mut measurements = Measurements::default();
         let mut responded_at = self.clock.now();
         loop {
@@ -108,15 +105,15 @@ impl Reporter {
             let (request, measured) = measuring.await.expect("measuring a node does not panic");
             measurements = measured;
             let mut pause = PlannerClock::pause(REPORT_INTERVAL);
-            if let Some(response) = self.send(request, &readiness).await {
-                (responded_at, retry_pause) = (self.clock.now(), RETRY_PAUSE_MIN);
-                self.follow(&response);
+            if let Some(reply) = self.send(request, &readiness).await {
+                responded_at = self.clock.now();
+                backoff.reset();
+                self.follow(reply);
             } else {
-                if self.clock.now().saturating_sub(responded_at) >= LEADERLESS_TIME {
+                if self.clock.now().saturating_sub(responded_at) >= LEADERLESS_EXIT_AFTER {
                     self.may_leave.send_replace(true);
                 }
-                pause = pause.min(retry_pause);
-                retry_pause = pause * 2;
+                pause = pause.min(backoff.next_delay());
             }
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
@@ -158,38 +155,37 @@ impl Reporter {
         }
     }
 
-    /// Sends the report to every voter of `_system`, and returns the leader's response, if there is a leader. If it
-    /// went to one node only, a false leader could withhold it, and the real leader would consider this node lost.
+    /// Sends the report to every voter of `_system`, and returns the leader's reply, if there is a leader.
     async fn send(
         self: &Arc<Reporter>,
         request: ReportRequest,
         readiness: &Readiness,
-    ) -> Option<ReportResponse> {
+    ) -> Option<ReportReply> {
         let sent_ms = self.access.shards.monotonic_ms();
         let (own, request) = (self.access.identity.node, Arc::new(request));
         let system = self.access.directory.copy.shard(ShardId::SYSTEM)?;
-        let voters = VoterSets::of(&system);
+        let mut replies = ReportReplies::new(&system);
         let mut requested = JoinSet::new();
-        for node in voters.nodes() {
+        for node in replies.voters() {
             let (reporter, request) = (self.clone(), request.clone());
             requested.spawn(async move {
                 let response = match node == own {
                     true => Some(reporter.planner.take(own, &request)),
                     false => reporter.send_to(node, &request).await,
                 };
-                (node, response.unwrap_or_default())
+                (node, wire::read_reply(&response.unwrap_or_default()))
             });
         }
-        let mut responses = BTreeMap::new();
-        while let Some(response) = requested.join_next().await {
-            responses.extend(response.ok());
-            let has_quorum =
-                responses.values().any(|one| is_followed(NodeId(one.leader), &responses, &voters));
-            if has_quorum && !self.access.directory.copy.holds_all_vaults() {
+        while let Some(reply) = requested.join_next().await {
+            let Ok((node, reply)) = reply else { continue };
+            replies.insert(node, reply);
+            if replies.has_quorum() && !self.access.directory.copy.holds_all_vaults() {
                 readiness.confirm_quorum(sent_ms, REPORT_TIMEOUT);
             }
-            if let Some(leader) = find_leader(&responses, &voters) {
-                return responses.remove(&leader);
+            if let Some(reply) = replies.leader_reply() {
+                // Slower voters need the report too. Their requests end within `RESPONSE_TIMEOUT`.
+                requested.detach_all();
+                return Some(reply.clone());
             }
         }
         None
@@ -213,31 +209,18 @@ impl Reporter {
     }
 
     /// Passes the leader preferences to the shards, and records whether the node may exit.
-    fn follow(&self, response: &ReportResponse) {
-        let preferred = response.preferred.iter();
-        let preferred: BTreeMap<ShardId, ReplicaId> =
-            preferred.map(|one| (ShardId(one.shard), ReplicaId(one.replica_id))).collect();
-        if !preferred.is_empty() {
-            self.access.shards.set_preferred_leaders(preferred);
+    fn follow(&self, reply: ReportReply) {
+        if !reply.preferred.is_empty() {
+            self.access.shards.set_preferred_leaders(reply.preferred);
         }
-        self.may_leave.send_replace(response.may_leave);
+        self.may_leave.send_replace(reply.may_leave);
     }
 }
 
-/// The node that accepted the report and that a quorum of voters names as the leader of `_system`.
-fn find_leader(responses: &BTreeMap<NodeId, ReportResponse>, voters: &VoterSets) -> Option<NodeId> {
-    let taken = responses.iter().filter(|(_, response)| response.is_taken);
-    taken.map(|(node, _)| *node).find(|node| is_followed(*node, responses, voters))
-}
-
-/// True if a quorum of voters names this node as the leader of `_system`. Node 0 means no leader.
-fn is_followed(
-    leader: NodeId,
-    responses: &BTreeMap<NodeId, ReportResponse>,
-    voters: &VoterSets,
-) -> bool {
-    let naming = responses.iter().filter(|(_, response)| response.leader == leader.0);
-    leader.0 != 0 && voters.has_majority_in_one(&naming.map(|(node, _)| *node).collect())
+/// True if the replica is corrupt, needs a snapshot, or lags far behind its leader.
+fn is_lagging(status: &ReplicaStatus) -> bool {
+    let is_behind = status.behind.is_some_and(|entries| entries > CATCH_UP_ENTRIES_MAX);
+    status.is_corrupt || status.needs_snapshot || is_behind
 }
 
 fn wire_stuck(stuck: &ledger_meta::planner::StuckReplica) -> StuckReplica {
@@ -251,31 +234,4 @@ fn wire_stuck(stuck: &ledger_meta::planner::StuckReplica) -> StuckReplica {
 fn wire_arriving(fetch: FetchProgress) -> ArrivingReplica {
     let FetchProgress { shard, received_bytes, bytes } = fetch;
     ArrivingReplica { shard: shard.0, received_bytes, bytes }
-}
-
-#[cfg(test)]
-mod tests {
-    use ledger_proof::system_entity::{ShardEntity, ShardReplica};
-
-    use super::*;
-
-    #[test]
-    fn find_leader_requires_quorum_of_followers() {
-        let find = |responses: &[(u64, bool, u64)], voters| {
-            let response =
-                |is_taken, leader| ReportResponse { is_taken, leader, ..Default::default() };
-            let responses = responses
-                .iter()
-                .map(|&(node, is_taken, leader)| (NodeId(node), response(is_taken, leader)));
-            let voters =
-                (1..=voters).map(|node| ShardReplica::bootstrapping(NodeId(node), ReplicaId(node)));
-            let system = ShardEntity { id: ShardId::SYSTEM, epoch: 1, replicas: voters.collect() };
-            find_leader(&responses.collect(), &VoterSets::of(&system)).map(|node| node.0)
-        };
-        assert_eq!(find(&[(1, true, 1)], 1), Some(1));
-        assert_eq!(find(&[(1, true, 1)], 3), None, "it lies, or the others have not answered yet");
-        assert_eq!(find(&[(1, true, 1), (2, true, 2), (3, false, 2)], 3), Some(2));
-        assert_eq!(find(&[(1, true, 1), (2, false, 0), (3, false, 0)], 3), None, "an election");
-        assert_eq!(find(&[(1, false, 2), (3, false, 2)], 3), None, "the leader has not answered");
-    }
 }

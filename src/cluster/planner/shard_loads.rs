@@ -8,12 +8,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ledger_meta::planner::BUSIEST_VAULTS_MAX;
+use ledger_meta::planner::{BUSIEST_VAULTS_MAX, SHARDS_REPORTED_MAX, SHARDS_WITH_VAULTS_MAX};
 use ledger_proto::internal::{LedShard, VaultWrites};
 use ledger_shard::{ReplicaStatus, Role};
 use ledger_types::{ShardId, VaultRef};
 
-use super::SHARDS_REPORTED_MAX;
 use crate::cluster::ClusterAccess;
 
 /// Shard sizes are measured once per this many reports. They change slowly, and measuring visits every vault.
@@ -21,8 +20,6 @@ const REPORTS_PER_MEASUREMENT: u64 = 12;
 /// Number of reports per size measurement of an idle shard. If it has applied nothing since the last measurement, its
 /// size changes only by flushes and compactions.
 const REPORTS_PER_IDLE_MEASUREMENT: u64 = 120;
-/// Number of shards, those with the most writes, for which a report lists the busiest vaults.
-pub(super) const SHARDS_WITH_VAULTS_MAX: usize = 64;
 
 /// The averaging window. It is long enough that a burst does not move a leader.
 const WINDOW: Duration = Duration::from_secs(300);

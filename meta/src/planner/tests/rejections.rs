@@ -41,8 +41,8 @@ fn drain_is_rejected_without_quorum_or_target_node() {
     assert_eq!(rejection(&cluster, &drain(&[1])), no_majority);
     cluster.down = BTreeSet::from([NodeId(2)]);
     cluster.wait(30);
-    // Node 3 alone could not sign for the replacement of node 1.
-    assert_eq!(rejection(&cluster, &drain(&[1])), no_majority);
+    let replica_down = PlanBlocker::ReplicaDown { shard: ShardId(0), node: NodeId(2) };
+    assert_eq!(rejection(&cluster, &drain(&[1])), replica_down);
     cluster.down = BTreeSet::from([NodeId(4), NodeId(5)]);
     cluster.wait(700);
     let no_eligible_node =

@@ -11,7 +11,7 @@ impl Cluster {
         for node in &change.add {
             assert_eq!(self.nodes[node.0 as usize - 1].state, NodeState::Active, "{change:?}");
             assert!(!self.down.contains(node) && !self.stopping.contains(node), "{change:?}");
-            assert!(self.reports.steady_for(self.now, *node).as_secs() >= 60, "{change:?}");
+            assert!(self.reports.steady_for(self.now, *node).as_secs() >= 30, "{change:?}");
             assert_eq!(shard.replica_on(*node), None, "one replica on each node: {change:?}");
         }
         let is_removed = |one: &&ShardReplica| {
@@ -22,6 +22,14 @@ impl Cluster {
         assert_eq!(removed.len(), change.remove.len(), "only voters are removed: {change:?}");
         let staying: Vec<&ShardReplica> = voters().filter(|one| !is_removed(one)).collect();
         let count = staying.len() + change.add.len();
+        let moves_live_replica = !shard.is_changing()
+            && change.reason != PlanReason::Relocation
+            && self.alive(&removed) > 0
+            && !change.add.is_empty();
+        assert!(
+            !moves_live_replica || self.alive(&staying) == staying.len(),
+            "replicas that are down must be replaced first: {change:?}"
+        );
         if shard.is_changing() {
             assert!(removed.iter().all(|one| !one.in_old_set), "only new ones: {change:?}");
             let is_to_leave = |one: &&ShardReplica| {

@@ -28,7 +28,7 @@ impl Cluster {
             self.loads.insert(shard, (0, vaults.iter().map(|(_, writes)| writes).sum()));
             self.vaults.insert(shard, vaults);
         }
-        self.reports.disturb(self.now, hot.shard);
+        self.reports.restart_cooldown(self.now, hot.shard);
         sibling
     }
 

@@ -35,7 +35,7 @@ fn balanced_cluster_is_left_unchanged() {
 fn new_node_gets_leaders_and_two_replicas_at_a_time() {
     let mut cluster = three_nodes();
     cluster.add_node("");
-    cluster.wait(45);
+    cluster.wait(30);
     assert_eq!(cluster.plan().changes, [], "it has not reported for long enough");
     cluster.wait(30);
     assert_eq!(written(&cluster.plan().changes), ["1: 3 -> 4, Bytes", "2: 2 -> 4, Bytes"]);
@@ -47,18 +47,29 @@ fn new_node_gets_leaders_and_two_replicas_at_a_time() {
 }
 
 #[test]
-fn new_cluster_rebalances_without_cooldown() {
-    let mut cluster = bootstrapped();
+fn changed_shard_is_rebalanced_after_short_cooldown() {
+    let mut cluster = Cluster::new(&["a", "a", "b", "c"]);
+    cluster.add_shard(&[2, 3, 4], 0, 0);
+    cluster.wait(700);
+    let shard = cluster.add_shard(&[1, 2, 3], 0, 0);
     cluster.wait(15);
-    cluster.add_node("");
-    cluster.wait(75);
-    let changes = cluster.plan().changes;
-    assert_eq!(written(&changes), ["1: 3 -> 4, Bytes", "2: 2 -> 4, Bytes"]);
-    changes.iter().for_each(|change| cluster.begin(change));
-    cluster.finish();
-    cluster.wait(75);
-    let changes = cluster.plan().changes;
-    assert!(changes.iter().all(|change| change.shard.0 > 2), "{changes:?}");
+    let plan = cluster.plan();
+    let until = Some(cluster.now + Duration::from_secs(30));
+    assert_eq!(plan.waits, [Wait { reason: WaitReason::Cooldown { shard }, until }]);
+    assert_eq!(plan.changes, []);
+    cluster.wait(30);
+    assert_eq!(written(&cluster.plan().changes), ["1: 2 -> 4, Zone"]);
+}
+
+/// The causes of the waits for unresponsive nodes, with the remaining seconds.
+fn absences(cluster: &Cluster) -> Vec<(Absence, u64)> {
+    let absence = |wait: Wait| match &wait.reason {
+        WaitReason::NodeDown { absence, .. } => {
+            Some((absence.clone(), wait.remaining(cluster.now)?.as_secs()))
+        }
+        _ => None,
+    };
+    cluster.plan().waits.into_iter().filter_map(absence).collect()
 }
 
 #[test]
@@ -104,7 +115,7 @@ fn lost_replica_stays_without_spare_node() {
 }
 
 #[test]
-fn lost_zone_or_many_lost_nodes_need_operator_confirmation() {
+fn suspected_partition_delays_replacement_unless_loss_is_confirmed() {
     let mut cluster = Cluster::new(&["a", "a", "b", "b", "c", "c", "c", "c", "c", "c"]);
     for shard in 0..6 {
         cluster.add_shard(&[1 + shard % 2, 3 + shard % 2, 5 + shard], 0, 0);
@@ -113,15 +124,17 @@ fn lost_zone_or_many_lost_nodes_need_operator_confirmation() {
     cluster.run();
     cluster.down.extend([NodeId(1), NodeId(2)]);
     cluster.wait(1000);
-    let silent = PlanBlocker::UnresponsiveZone { zone: "a".to_owned() };
-    assert_eq!((cluster.plan().changes, cluster.plan().blockers), (vec![], vec![silent]));
+    assert_eq!(cluster.plan().changes, []);
+    assert_eq!(absences(&cluster), vec![(Absence::Zone("a".to_owned()), 2600); 2]);
     cluster.settings.confirmed_lost.extend([NodeId(1), NodeId(2)]);
     assert!(!cluster.plan().changes.is_empty());
     cluster.settings.confirmed_lost.clear();
     cluster.down.insert(NodeId(5));
     cluster.wait(1000);
-    let many = PlanBlocker::ManyUnresponsiveNodes { silent: 3, max: 2 };
-    assert_eq!((cluster.plan().changes, cluster.plan().blockers), (vec![], vec![many]));
+    assert_eq!(cluster.plan().changes, []);
+    assert_eq!(absences(&cluster)[2], (Absence::ManyNodes(3), 2600));
+    cluster.wait(1600);
+    assert!(!cluster.plan().changes.is_empty(), "the wait is finite");
 }
 
 #[test]
@@ -134,8 +147,8 @@ fn lost_nodes_of_one_failure_are_counted_together() {
     cluster.wait(5);
     cluster.down.insert(NodeId(4));
     cluster.wait(895);
-    let many = PlanBlocker::ManyUnresponsiveNodes { silent: 2, max: 1 };
-    assert_eq!((cluster.plan().changes, cluster.plan().blockers), (vec![], vec![many]));
+    assert_eq!(cluster.plan().changes, []);
+    assert_eq!(absences(&cluster), [(Absence::ManyNodes(2), 2700), (Absence::ManyNodes(2), 2705)]);
 }
 
 #[test]
@@ -333,7 +346,7 @@ fn full_disk_receives_no_replica() {
 }
 
 #[test]
-fn leaders_leave_stopping_node_and_return_after_a_minute() {
+fn leaders_leave_stopping_node_and_return_after_warmup() {
     let mut cluster = three_nodes();
     cluster.stopping.insert(NodeId(1));
     cluster.wait(5);
@@ -343,7 +356,7 @@ fn leaders_leave_stopping_node_and_return_after_a_minute() {
     cluster.down.insert(NodeId(1));
     cluster.wait(60);
     cluster.down.clear();
-    cluster.wait(45);
+    cluster.wait(30);
     let to_first = |cluster: &Cluster| {
         cluster.plan().preferred.values().filter(|voter| voter.node == NodeId(1)).count()
     };
@@ -370,7 +383,7 @@ fn leaders_of_busy_shards_are_spread() {
 }
 
 #[test]
-fn new_metadata_leader_waits_before_acting() {
+fn restarted_planner_waits_before_acting() {
     let mut cluster = three_nodes();
     cluster.add_node("");
     cluster.down.insert(NodeId(2));
@@ -382,9 +395,9 @@ fn new_metadata_leader_waits_before_acting() {
         cluster.wait(15);
         let plan = cluster.plan();
         assert_eq!(plan.changes, []);
-        // Leaders may be rebalanced once nodes have reported steadily for a minute.
+        // Leaders may be rebalanced once nodes have warmed up.
         let is_kept = |(shard, voter): (&ShardId, &Voter)| leaders[shard] == voter.node;
-        assert!(waited_s >= 60 || plan.preferred.iter().all(is_kept), "after {waited_s} s");
+        assert!(waited_s >= 30 || plan.preferred.iter().all(is_kept), "after {waited_s} s");
     }
     cluster.wait(45);
     assert!(!cluster.plan().changes.is_empty());

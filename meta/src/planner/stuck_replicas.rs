@@ -5,10 +5,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ledger_meta::members::CATCH_UP_ENTRIES_MAX;
-use ledger_meta::planner::StuckReplica;
-use ledger_shard::ReplicaStatus;
 use ledger_types::{ReplicaId, ShardId};
+
+use super::StuckReplica;
 
 /// A replica is reported after this long without progress. Shorter stalls are normal, such as while another shard's
 /// snapshot is fetched first.
@@ -16,22 +15,18 @@ const REPORTED_AFTER: Duration = Duration::from_secs(60);
 
 /// A replica that is corrupt, needs a snapshot, or lags far behind its leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct LaggingReplica {
-    pub(super) shard: ShardId,
-    pub(super) replica_id: ReplicaId,
+pub struct LaggingReplica {
+    /// Shard of the replica.
+    pub shard: ShardId,
+    /// ID of the replica.
+    pub replica_id: ReplicaId,
     /// The replica's applied index.
-    pub(super) applied: u64,
-}
-
-/// True if the replica is corrupt, needs a snapshot, or lags far behind its leader.
-pub(super) fn is_lagging(status: &ReplicaStatus) -> bool {
-    let is_behind = status.behind.is_some_and(|entries| entries > CATCH_UP_ENTRIES_MAX);
-    status.is_corrupt || status.needs_snapshot || is_behind
+    pub applied: u64,
 }
 
 /// Tracks how long replicas have made no progress.
 #[derive(Debug, Default)]
-pub(super) struct StuckReplicas {
+pub struct StuckReplicas {
     /// The applied index of each replica, and when that index was first seen.
     replicas: BTreeMap<ReplicaId, (u64, Duration)>,
     /// Total snapshot bytes received.
@@ -41,7 +36,7 @@ pub(super) struct StuckReplicas {
 impl StuckReplicas {
     /// Updates the progress of the replicas, and returns those that are stuck. None is stuck while snapshot bytes
     /// arrive, because its snapshot may be next.
-    pub(super) fn update(
+    pub fn update(
         &mut self,
         now: Duration,
         lagging: &[LaggingReplica],

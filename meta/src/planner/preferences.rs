@@ -7,9 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ledger_proof::system_entity::ShardEntity;
-use ledger_proto::internal::PreferredVoter;
 use ledger_router::placement::Voter;
-use ledger_types::{NodeId, ShardId};
+use ledger_types::{NodeId, ReplicaId, ShardId};
 
 /// The preferred leaders that have already been notified, by shard.
 #[derive(Debug, Default)]
@@ -18,14 +17,14 @@ pub(super) struct Preferences(BTreeMap<ShardId, Voter>);
 impl Preferences {
     /// The preferences to send to a node that leads the shards in `led`: one for each of its shards that has a
     /// preferred leader.
-    pub(super) fn tell(
+    pub(super) fn for_node(
         &mut self,
         node: NodeId,
         led: &BTreeSet<ShardId>,
         preferred: &BTreeMap<ShardId, Voter>,
         shards: &[Arc<ShardEntity>],
-    ) -> Vec<PreferredVoter> {
-        let mut lines = Vec::new();
+    ) -> BTreeMap<ShardId, ReplicaId> {
+        let mut preferences = BTreeMap::new();
         for shard in shards {
             let (Some(own), Some(&voter)) = (shard.replica_on(node), preferred.get(&shard.id))
             else {
@@ -36,16 +35,15 @@ impl Preferences {
             }
             let must_wait = led.contains(&shard.id) && self.0.get(&shard.id) != Some(&voter);
             let replica_id = if must_wait { own.replica_id } else { voter.replica_id };
-            lines.push(PreferredVoter { shard: shard.id.0, replica_id: replica_id.0 });
+            preferences.insert(shard.id, replica_id);
         }
-        lines
+        preferences
     }
 }
 
 #[cfg(test)]
 mod tests {
     use ledger_proof::system_entity::ShardReplica;
-    use ledger_types::ReplicaId;
 
     use super::*;
 
@@ -60,8 +58,8 @@ mod tests {
         let mut tell = |node, leads: bool, preferred: u64| {
             let led = if leads { BTreeSet::from([shard]) } else { BTreeSet::new() };
             let preferred = BTreeMap::from([(shard, voter(preferred))]);
-            let lines = preferences.tell(NodeId(node), &led, &preferred, &shards);
-            lines.first().map(|line| line.replica_id)
+            let sent = preferences.for_node(NodeId(node), &led, &preferred, &shards);
+            sent.get(&shard).map(|replica_id| replica_id.0)
         };
         assert_eq!(tell(1, true, 1), Some(1001));
         assert_eq!(tell(1, true, 2), Some(1001), "node 2 has not heard of it");
