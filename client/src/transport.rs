@@ -29,7 +29,7 @@ use identity::Identity;
 use leaders::{Leaders, Route};
 use nodes::{Node, Nodes};
 use progress::{CallKind, CallResponse, Charge, Progress};
-use retry::{Backoff, Budget, Pauses, RetryPolicy};
+use retry::{Budget, Pauses, RetryPolicy};
 
 /// Maximum leader hints that one call follows without backoff, so that two nodes that point at each other cannot cause
 /// a busy loop.
@@ -223,7 +223,7 @@ impl Transport {
             let (node, outcome) = self.hedged(progress.kind, node, limit, &attempt).await;
             match outcome {
                 Ok(reply) => {
-                    self.nodes().replied(&node);
+                    self.nodes().record_response(&node);
                     return Ok(reply);
                 }
                 Err(failure) => {
@@ -283,7 +283,7 @@ impl Transport {
             deadline: started + self.deadline,
             attempt_max: self.attempt_max,
             kind,
-            backoff: Backoff::new(&self.shared.retry),
+            backoff: self.shared.retry.backoff(),
             hints_followed: 0,
             hint: None,
             failed_at: None,
@@ -360,8 +360,10 @@ impl Transport {
                 progress.hint = nodes.get_or_add(&address);
                 Duration::ZERO
             }
-            NextStep::After(requested) => requested.max(progress.backoff.wait()),
-            _ => progress.backoff.wait(),
+            NextStep::After(requested) => {
+                requested.max(progress.backoff.next_delay_with_jitter(rand::random()))
+            }
+            _ => progress.backoff.next_delay_with_jitter(rand::random()),
         };
         if now + wait >= progress.deadline {
             return Err(progress.deadline_exceeded());

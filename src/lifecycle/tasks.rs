@@ -7,14 +7,13 @@ use std::future::Future;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use ledger_types::Backoff;
 use prometheus::{IntCounterVec, Opts};
 use tokio::task::{JoinHandle, JoinSet};
 use tracing::error;
 
-/// Initial backoff before a task is restarted; it doubles with each panic.
-const RESTART_BACKOFF_MIN: Duration = Duration::from_millis(100);
-/// Maximum backoff before a task is restarted.
-const RESTART_BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// Backoff before a task that panicked is restarted.
+const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
 
 /// Panics of background tasks, by the task's name.
 pub static TASK_PANICS: LazyLock<IntCounterVec> = LazyLock::new(|| {
@@ -34,7 +33,7 @@ where
 {
     let panics = TASK_PANICS.with_label_values(&[name]);
     tokio::spawn(async move {
-        let mut pause = RESTART_BACKOFF_MIN;
+        let mut backoff = RESTART_BACKOFF;
         loop {
             // Dropping the set, as happens when this task is aborted, aborts its tasks.
             let mut running = JoinSet::new();
@@ -46,8 +45,7 @@ where
                 }
                 _ => return,
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(RESTART_BACKOFF_MAX);
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     })
 }

@@ -11,7 +11,7 @@ use ledger_proto::internal::LookupVaultRequest;
 use ledger_proto::internal::peer_client::PeerClient;
 use ledger_proto::method::{BoundedMessage, Effect, Method};
 use ledger_router::{Reach, RouteRequest, VaultLookup};
-use ledger_types::{ShardId, VaultRef};
+use ledger_types::{Backoff, ShardId, VaultRef};
 use prost::Message;
 use tonic::{Request, Response};
 
@@ -23,16 +23,14 @@ use crate::error::Failure;
 /// Maximum routes tried per request. During a leadership change, several nodes in turn may reject it.
 const ROUTES_MAX: u32 = 8;
 /// Backoff before the third attempt. Doubles with each further one.
-const ROUTE_BACKOFF: Duration = Duration::from_millis(10);
+const ROUTE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), ROUTING_TIMEOUT);
 /// No further route is tried after this time, which leaves the client time to try another node.
 const ROUTING_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a request waits in total for vaults that are moving.
 const MOVING_WAIT_MAX: Duration = Duration::from_secs(2);
-/// Initial backoff before retrying the new owner, which adopts the vault with its next entry. Doubles up to
-/// [`ADOPTION_BACKOFF_MAX`], because the owner may have no leader.
-const ADOPTION_BACKOFF: Duration = Duration::from_millis(2);
-/// Maximum backoff while waiting for adoption.
-const ADOPTION_BACKOFF_MAX: Duration = Duration::from_millis(128);
+/// Backoff before retrying the new owner, which adopts the vault with its next entry but may have no leader.
+const ADOPTION_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(2), Duration::from_millis(128));
 /// How long a request waits for this node's copy of the metadata to catch up.
 const DIRECTORY_WAIT_MAX: Duration = Duration::from_secs(1);
 
@@ -96,7 +94,7 @@ impl Call {
         if matches!(failure, Failure::WrongShard { .. }) {
             self.refresh(vault).await?;
         } else if attempts.before > 0 {
-            let pause = ROUTE_BACKOFF * 2_u32.pow(attempts.before - 1);
+            let pause = ROUTE_BACKOFF.delay(attempts.before - 1);
             tokio::time::sleep(pause.min(remaining)).await;
         }
         attempts.before += 1;
@@ -127,7 +125,7 @@ impl Call {
         if tokio::time::timeout(time_max, known).await.is_err() {
             return false;
         }
-        tokio::time::sleep(adoption_backoff(attempts.waits)).await;
+        tokio::time::sleep(ADOPTION_BACKOFF.delay(attempts.waits)).await;
         attempts.waits += 1;
         true
     }
@@ -190,24 +188,17 @@ impl Call {
     }
 }
 
-/// Returns the backoff after `waits` earlier waits.
-fn adoption_backoff(waits: u32) -> Duration {
-    ADOPTION_BACKOFF.saturating_mul(2_u32.saturating_pow(waits)).min(ADOPTION_BACKOFF_MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn adoption_backoff_bounds_retries() {
-        assert_eq!(adoption_backoff(0), ADOPTION_BACKOFF);
         let mut waited = Duration::ZERO;
         let attempts = (0..).take_while(|waits| {
-            waited += adoption_backoff(*waits);
+            waited += ADOPTION_BACKOFF.delay(*waits);
             waited < MOVING_WAIT_MAX
         });
         assert!(attempts.count() < 25);
-        assert_eq!(adoption_backoff(u32::MAX), ADOPTION_BACKOFF_MAX);
     }
 }

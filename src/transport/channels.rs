@@ -99,12 +99,6 @@ pub fn endpoint(address: &str) -> Option<Endpoint> {
     Some(endpoint)
 }
 
-/// Exponential backoff with jitter: doubles from `min` to `max` with each failure, and is randomly reduced by up to
-/// half.
-pub(super) fn backoff(failures: u32, min: Duration, max: Duration) -> Duration {
-    min.saturating_mul(1 << failures.min(16)).min(max).mul_f64(rand::random_range(0.5..=1.0))
-}
-
 /// A connection to another node, shared by all requests to it.
 #[derive(Clone, Debug)]
 pub struct NodeChannel {

@@ -14,7 +14,7 @@ use ledger_proto::internal::{
     RejectionReason, hello_response,
 };
 use ledger_shard::{Lane, OutMessage, Outbox};
-use ledger_types::{NodeId, StoreId};
+use ledger_types::{Backoff, NodeId, StoreId};
 use parking_lot::RwLock;
 use thiserror::Error;
 use tokio::runtime::Handle;
@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::channels::{backoff, endpoint};
+use super::channels::endpoint;
 use super::queue::{LaneQueue, PushOutcome, first_frame};
 use crate::lifecycle::tasks::keep_running;
 use crate::membership::metrics::add;
@@ -40,10 +40,8 @@ pub struct TransportLimits {
     pub data_bytes_max: usize,
     /// Maximum number of bytes queued on a control lane.
     pub control_bytes_max: usize,
-    /// Initial reconnect backoff.
-    pub backoff_min: Duration,
-    /// Maximum reconnect backoff.
-    pub backoff_max: Duration,
+    /// Backoff between reconnect attempts, applied with jitter.
+    pub backoff: Backoff,
 }
 
 impl Default for TransportLimits {
@@ -51,8 +49,7 @@ impl Default for TransportLimits {
         TransportLimits {
             data_bytes_max: 32 * 1024 * 1024,
             control_bytes_max: 2 * 1024 * 1024,
-            backoff_min: Duration::from_millis(50),
-            backoff_max: Duration::from_secs(2),
+            backoff: Backoff::new(Duration::from_millis(50), Duration::from_secs(2)),
         }
     }
 }
@@ -74,7 +71,7 @@ enum LinkError {
     Rejected(Box<Rejection>),
     #[error("failed to authenticate peer ({}): {}", reason_name(.0), .0.detail)]
     Distrusted(Box<Rejection>),
-    #[error("the address belongs to node {0}")]
+    #[error("the address belongs to node ID {0}")]
     OtherNode(NodeId),
     #[error("peer closed the stream")]
     Ended,
@@ -190,7 +187,7 @@ impl Outbox for Transport {
                 Lane::Control => add(&metrics.dropped_control, 1),
             }
             if first && lane == Lane::Data && !lost.contains(&node) {
-                tracing::warn!(%node, "send queue to peer is full; dropping Raft messages");
+                tracing::warn!(node_id = %node, "send queue to peer is full; dropping Raft messages");
                 lost.push(node);
             }
         }
@@ -242,16 +239,17 @@ impl LaneTask {
     }
 
     async fn keep_connected(&self) {
-        let mut failures = 0;
+        let mut backoff = self.shared.limits.backoff;
         let mut is_reported = false;
         let mut arrivals = self.shared.state.arrivals(self.node);
         loop {
             self.queue.nonempty().await;
             let error = match self.connect().await {
                 Ok(replies) => {
-                    tracing::debug!(node = %self.node, lane = ?self.lane, "connected to peer");
+                    tracing::debug!(node_id = %self.node, lane = ?self.lane, "connected to peer");
                     add(&self.shared.state.metrics().connects, 1);
-                    (failures, is_reported) = (0, false);
+                    backoff.reset();
+                    is_reported = false;
                     let error = self.listen(replies).await;
                     add(&self.shared.state.metrics().disconnects, 1);
                     error
@@ -263,12 +261,11 @@ impl LaneTask {
             if let LinkError::Rejected(rejection) = &error {
                 self.shared.state.handle_rejection(rejection);
             }
-            let limits = &self.shared.limits;
-            let pause = backoff(failures, limits.backoff_min, limits.backoff_max);
+            let pause = backoff.next_delay_with_jitter(rand::random());
             tokio::select! {
-                () = tokio::time::sleep(pause) => failures += 1,
+                () = tokio::time::sleep(pause) => {}
                 // A node that has just connected to this one is reachable, so retry immediately.
-                _ = arrivals.changed() => failures = 0,
+                _ = arrivals.changed() => backoff.reset(),
             }
         }
     }
@@ -370,10 +367,10 @@ impl LaneTask {
     fn lose(&self, error: &LinkError, is_reported: bool) {
         add(&self.shared.state.metrics().dropped_unsent, self.queue.clear() as u64);
         if is_reported {
-            tracing::debug!(node = %self.node, lane = ?self.lane, %error, "peer is still unreachable");
+            tracing::debug!(node_id = %self.node, lane = ?self.lane, %error, "peer is still unreachable");
             return;
         }
-        tracing::warn!(node = %self.node, lane = ?self.lane, %error, "peer is unreachable");
+        tracing::warn!(node_id = %self.node, lane = ?self.lane, %error, "peer is unreachable");
         self.shared.report_unreachable(self.node);
     }
 

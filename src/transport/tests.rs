@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use ledger_proto::internal::{self, Frame, LookupVaultRequest, PeerIdentity, RejectionReason};
 use ledger_shard::{Lane, OutMessage, Outbox};
-use ledger_types::{ClusterId, NodeId, ReplicaId};
+use ledger_types::{Backoff, ClusterId, NodeId, ReplicaId};
 use tokio::net::TcpListener;
 
 use super::test_nodes::{
@@ -99,8 +99,7 @@ async fn transport_reconnects_to_restarted_peer() {
 async fn transport_skips_backoff_when_peer_connects() {
     let (first, mut second) = pair().await;
     let patient = TransportLimits {
-        backoff_min: 10 * WAIT_TIMEOUT,
-        backoff_max: 10 * WAIT_TIMEOUT,
+        backoff: Backoff::new(10 * WAIT_TIMEOUT, 10 * WAIT_TIMEOUT),
         ..TransportLimits::default()
     };
     second.stop().await;
@@ -191,7 +190,7 @@ async fn handshake_checks_each_identity_field() {
     let own = introduction(&second, &first.state, |_| ()).await;
     assert_eq!(second.greet(own.clone()).await, None);
     let cases: [(Change, RejectionReason); 6] = [
-        (|identity| identity.protocol_version = 2, RejectionReason::ProtocolVersion),
+        (|identity| identity.protocol_version += 1, RejectionReason::ProtocolVersion),
         (|identity| identity.store_id = vec![8; 16], RejectionReason::UnknownStore),
         (|identity| identity.store_id = vec![8; 15], RejectionReason::Malformed),
         (|identity| identity.node_id = 0, RejectionReason::Malformed),

@@ -12,11 +12,11 @@ use clap::Args;
 use ledger_client::audit::{Audit, AuditOutcome, Progress};
 use ledger_client::{BlockWatch, Client, ClientError};
 use ledger_proof::BlockHeader;
-use ledger_types::{VaultId, VaultRef};
+use ledger_types::{Backoff, VaultId, VaultRef};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use self::report::{Blocker, Finding, Report, Times};
+use self::report::{BlockerReport, Finding, Report, Times};
 use crate::args::{GlobalOptions, OverwriteOption, VaultChoice};
 use crate::failure::Failure;
 use crate::files::Output;
@@ -27,10 +27,8 @@ use crate::time::{self, Timestamp};
 use crate::verified::{self, ResolveError};
 use crate::{json, session, stdio};
 
-/// Initial backoff after a watch failed to open.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-/// Maximum backoff after a watch failed to open.
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Backoff after a watch or the initial replay failed.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
 
 #[derive(Args, Debug)]
 #[command(mut_arg("overwrite", |option| option.requires("report")))]
@@ -52,7 +50,7 @@ pub(crate) struct AuditOptions {
     #[arg(long)]
     follow: bool,
     /// Interval between comparisons with a new checkpoint and all replicas.
-    #[arg(long, default_value = "30s", value_parser = time::duration, requires = "follow")]
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = time::duration, requires = "follow")]
     interval: Duration,
 }
 
@@ -137,7 +135,7 @@ fn ended(audit: &Audit) -> Result<(), Failure> {
 async fn follow(audit: &mut Audit, client: &Client, options: &AuditOptions, end: &mut Termination) {
     let mut reported = ReportLog::default();
     let mut watch: Option<BlockWatch> = None;
-    let mut pause = PAUSE_MIN;
+    let mut backoff = RETRY_BACKOFF;
     let mut due = Instant::now();
     loop {
         if Instant::now() >= due {
@@ -157,7 +155,7 @@ async fn follow(audit: &mut Audit, client: &Client, options: &AuditOptions, end:
         let next = async {
             // Until the initial replay succeeds there is no chain to follow, so retry the full audit.
             match blocks {
-                0 => tokio::time::timeout(pause, std::future::pending()).await,
+                0 => tokio::time::timeout(backoff.next_delay(), std::future::pending()).await,
                 _ => tokio::time::timeout_at(due, current.next()).await,
             }
         };
@@ -166,13 +164,10 @@ async fn follow(audit: &mut Audit, client: &Client, options: &AuditOptions, end:
             announced = next => announced,
         };
         match announced {
-            Err(_) if blocks == 0 => {
-                due = Instant::now();
-                pause = (pause * 2).min(PAUSE_MAX);
-            }
+            Err(_) if blocks == 0 => due = Instant::now(),
             Err(_) => {}
             Ok(Ok(notice)) => {
-                pause = PAUSE_MIN;
+                backoff.reset();
                 audit.follow(&notice).await;
                 reported.block(audit, notice.height, &notice.block_hash.to_string());
             }
@@ -180,9 +175,8 @@ async fn follow(audit: &mut Audit, client: &Client, options: &AuditOptions, end:
                 Event::WatchFailed { message: error.to_string() }.print();
                 tokio::select! {
                     () = end.wait() => return,
-                    () = tokio::time::sleep(pause) => {}
+                    () = tokio::time::sleep(backoff.next_delay()) => {}
                 }
-                pause = (pause * 2).min(PAUSE_MAX);
             }
         }
         watch = Some(current);
@@ -205,8 +199,8 @@ impl ReportLog {
 
     fn compared(&mut self, audit: &mut Audit) {
         self.findings(audit);
-        for reason in audit.blockers() {
-            Event::Unavailable { blocker: Blocker::of(reason) }.print();
+        for blocker in audit.blockers() {
+            Event::Unavailable { blocker: BlockerReport::of(blocker) }.print();
         }
         let blocks = audit.replayed().blocks;
         Event::Compared {
@@ -260,7 +254,7 @@ enum Event<'a> {
         finding: Finding,
     },
     Unavailable {
-        blocker: Blocker,
+        blocker: BlockerReport,
     },
     #[serde(rename = "unavailable")]
     WatchFailed {

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ledger_proto::method::{BoundedCodec, BoundedMessage, EncodedCodec, Method};
+use ledger_types::Backoff;
 use ledger_types::limits::RESPONSE_BYTES_MAX;
 use parking_lot::RwLock;
 use prost::Message;
@@ -39,12 +40,10 @@ const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 32 * 1024 * 1024;
 /// An idle connection is pinged this often, to detect half-open ones.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// A ping unanswered for this long closes the connection.
+/// Keepalive timeout: the connection is closed if a ping is not acknowledged in time.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Initial backoff for an unreachable node; doubles with each failure.
-const NODE_BACKOFF_MIN: Duration = Duration::from_millis(200);
-/// Maximum backoff for an unreachable node.
-const NODE_BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// Time for which an unreachable node is skipped.
+const NODE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 
 /// One node and the connections to it.
 #[derive(Debug)]
@@ -275,15 +274,15 @@ impl Nodes {
 
     /// Records that the node was unreachable, and starts its backoff.
     pub(crate) fn failed(&self, node: &Node) {
-        let failures = node.failures.fetch_add(1, Ordering::Relaxed).min(16);
-        let rest = NODE_BACKOFF_MIN.saturating_mul(1 << failures).min(NODE_BACKOFF_MAX);
+        let failures = node.failures.fetch_add(1, Ordering::Relaxed);
+        let rest = NODE_BACKOFF.delay(failures);
         let rest_ms =
             u64::try_from(rest.as_millis()).expect("the backoff is at most a few seconds");
         node.backoff_until_ms.store(self.elapsed_ms() + rest_ms, Ordering::Relaxed);
     }
 
     /// Records that the node responded, and resets its backoff.
-    pub(crate) fn replied(&self, node: &Node) {
+    pub(crate) fn record_response(&self, node: &Node) {
         if !node.has_responded() {
             node.has_responded.store(true, Ordering::Relaxed);
         }
@@ -381,7 +380,7 @@ mod tests {
     async fn full_pool_evicts_nodes_that_never_responded() {
         let nodes = nodes(&["127.0.0.1:1"]);
         let reached = nodes.get_or_add("127.0.0.1:2").unwrap();
-        nodes.replied(&reached);
+        nodes.record_response(&reached);
         for port in 3..=NODES_MAX + 2 {
             assert!(nodes.get_or_add(&format!("127.0.0.1:{port}")).is_some(), "{port}");
         }
@@ -399,11 +398,15 @@ mod tests {
             assert_eq!(nodes.next(None, false).address(), "127.0.0.1:2");
             assert_eq!(nodes.next(Some("127.0.0.1:2"), false).address(), "127.0.0.1:1");
         }
-        nodes.replied(&down);
+        nodes.record_response(&down);
         let seen = [(); 2].map(|()| nodes.next(None, false).address().to_owned());
         assert!(seen.contains(&"127.0.0.1:1".to_owned()), "{seen:?}");
         for _ in 0..4 {
-            assert_eq!(nodes.next(None, true).address(), "127.0.0.1:1", "the other never answered");
+            assert_eq!(
+                nodes.next(None, true).address(),
+                "127.0.0.1:1",
+                "the other never responded"
+            );
         }
     }
 }

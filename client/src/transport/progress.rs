@@ -4,11 +4,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ledger_proto::method::{BoundedMessage, Effect, Method};
-use ledger_types::VaultRef;
+use ledger_types::{Backoff, VaultRef};
 
 use super::leaders::Route;
 use super::nodes::Node;
-use super::retry::Backoff;
 use crate::error::ClientError;
 
 /// Minimum remaining time for which another attempt is made.

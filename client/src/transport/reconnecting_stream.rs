@@ -5,10 +5,11 @@
 use std::future::Future;
 
 use ledger_proto::method::Effect;
+use ledger_types::Backoff;
 use tonic::Streaming;
 
 use super::attempt::{Failure, NextStep};
-use super::retry::{Backoff, RetryPolicy};
+use super::retry::RetryPolicy;
 use crate::error::ClientError;
 
 /// A stream of messages that is open or will be reopened.
@@ -16,7 +17,6 @@ use crate::error::ClientError;
 pub(crate) struct ReconnectingStream<T> {
     /// The purpose of the stream, for errors.
     action: &'static str,
-    policy: RetryPolicy,
     stream: Option<Streaming<T>>,
     backoff: Backoff,
     /// True if the last stream failed, so the next one is opened after a backoff.
@@ -25,14 +25,8 @@ pub(crate) struct ReconnectingStream<T> {
 
 impl<T> ReconnectingStream<T> {
     pub(crate) fn new(policy: &RetryPolicy, action: &'static str) -> ReconnectingStream<T> {
-        let backoff = Backoff::new(policy);
-        ReconnectingStream {
-            action,
-            policy: policy.clone(),
-            stream: None,
-            backoff,
-            is_broken: false,
-        }
+        let backoff = policy.backoff();
+        ReconnectingStream { action, stream: None, backoff, is_broken: false }
     }
 
     /// Waits for the next message, using `open` if no stream is open. Returns `None` if the stream was interrupted; the
@@ -47,7 +41,7 @@ impl<T> ReconnectingStream<T> {
             Some(stream) => stream,
             none => {
                 if self.is_broken {
-                    tokio::time::sleep(self.backoff.wait()).await;
+                    tokio::time::sleep(self.backoff.next_delay_with_jitter(rand::random())).await;
                     self.is_broken = false;
                 }
                 none.insert(open.await?)
@@ -77,6 +71,6 @@ impl<T> ReconnectingStream<T> {
 
     /// Resets the backoff after the stream delivered a valid message.
     pub(crate) fn succeeded(&mut self) {
-        self.backoff = Backoff::new(&self.policy);
+        self.backoff.reset();
     }
 }

@@ -4,8 +4,8 @@
 
 use std::time::{Duration, Instant};
 
+use ledger_types::Backoff;
 use parking_lot::Mutex;
-use rand::Rng;
 
 /// Refill interval used when the policy's refill rate is 0: effectively never.
 const NEVER: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -34,24 +34,10 @@ impl Default for RetryPolicy {
     }
 }
 
-/// The backoff of one call.
-#[derive(Debug)]
-pub(crate) struct Backoff {
-    next: Duration,
-    max: Duration,
-}
-
-impl Backoff {
-    pub(crate) fn new(policy: &RetryPolicy) -> Backoff {
-        Backoff { next: policy.backoff_min.min(policy.backoff_max), max: policy.backoff_max }
-    }
-
-    /// The next delay: 50 to 100 % of an exponentially growing ceiling. The jitter keeps clients that failed together
-    /// from retrying together.
-    pub(crate) fn wait(&mut self) -> Duration {
-        let ceiling = self.next;
-        self.next = (self.next * 2).min(self.max);
-        ceiling.mul_f64(rand::rng().random_range(0.5..=1.0))
+impl RetryPolicy {
+    /// The backoff of one call or stream.
+    pub(crate) fn backoff(&self) -> Backoff {
+        Backoff::new(self.backoff_min, self.backoff_max)
     }
 }
 
@@ -65,7 +51,7 @@ pub(crate) struct Pauses {
 impl Pauses {
     /// Creates a backoff whose deadline is `limit` from now.
     pub(crate) fn new(policy: &RetryPolicy, limit: Duration) -> Pauses {
-        Pauses { backoff: Backoff::new(policy), until: Instant::now() + limit }
+        Pauses { backoff: policy.backoff(), until: Instant::now() + limit }
     }
 
     /// The time until the deadline; zero if it has passed.
@@ -75,7 +61,7 @@ impl Pauses {
 
     /// Sleeps until the next attempt. Returns false immediately if that would be after the deadline.
     pub(crate) async fn wait(&mut self) -> bool {
-        let pause = self.backoff.wait();
+        let pause = self.backoff.next_delay_with_jitter(rand::random());
         if pause >= self.time_left() {
             return false;
         }
@@ -119,21 +105,6 @@ impl Budget {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn backoff_doubles_with_jitter_up_to_maximum() {
-        let policy = RetryPolicy {
-            backoff_min: Duration::from_millis(10),
-            backoff_max: Duration::from_millis(40),
-            ..RetryPolicy::default()
-        };
-        let mut backoff = Backoff::new(&policy);
-        for ceiling_ms in [10, 20, 40, 40] {
-            let wait = backoff.wait();
-            let ceiling = Duration::from_millis(ceiling_ms);
-            assert!(wait >= ceiling / 2 && wait <= ceiling, "{wait:?} of {ceiling:?}");
-        }
-    }
 
     #[test]
     fn budget_is_exhausted_and_refills() {

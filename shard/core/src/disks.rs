@@ -3,6 +3,9 @@
 //! Both are pure functions of measurements that the caller supplies, and use hysteresis to avoid flapping.
 
 use std::collections::VecDeque;
+use std::time::Duration;
+
+use ledger_types::Backoff;
 
 /// How much free space a disk has.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -50,9 +53,7 @@ const SLOW_TIME_MS: u64 = 2_000;
 /// A slow disk recovers if its sync latency is within this factor of its peers'.
 const FAST_FACTOR: u64 = 2;
 /// How long the latency must stay low before the disk is marked as recovered. Doubles with each relapse.
-const FAST_TIME_MS_MIN: u64 = 30_000;
-/// Upper bound of the recovery time after repeated relapses.
-const FAST_TIME_MS_MAX: u64 = 960_000;
+const FAST_TIME: Backoff = Backoff::new(Duration::from_secs(30), Duration::from_secs(960));
 /// Time window in which relapses are counted.
 const RELAPSE_TIME_MS: u64 = 3_600_000;
 
@@ -98,8 +99,8 @@ impl SyncComparison {
 
     /// Time for which a slow disk must stay fast before it counts as recovered.
     fn fast_time_ms(&self) -> u64 {
-        let relapses = self.slow_at_ms.len().saturating_sub(1).min(16);
-        (FAST_TIME_MS_MIN << relapses).min(FAST_TIME_MS_MAX)
+        let relapses = u32::try_from(self.slow_at_ms.len().saturating_sub(1)).unwrap_or(u32::MAX);
+        FAST_TIME.delay(relapses).as_secs() * 1_000
     }
 }
 

@@ -3,10 +3,12 @@
 //! Production and the simulator share this schedule and the choice of transferee. The caller decides whether the node
 //! may lead, and supplies the time.
 
-/// Initial backoff between transfer attempts, in milliseconds. Doubles with each attempt.
-const TRANSFER_BACKOFF_MIN_MS: u64 = 1_000;
-/// Maximum backoff. If no node is better than the others, leadership must not keep moving around rapidly.
-const TRANSFER_BACKOFF_MAX_MS: u64 = 30_000;
+use std::time::Duration;
+
+use ledger_types::Backoff;
+
+/// Backoff between transfer attempts. If no node is better than the others, leadership must not keep moving rapidly.
+const TRANSFER_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 
 /// Backoff state of a node's attempts to transfer its leadership.
 #[derive(Debug, Default)]
@@ -18,8 +20,8 @@ pub struct LeadershipTransfers {
 #[derive(Clone, Copy, Debug)]
 struct Attempt {
     number: usize,
-    due_ms: u64,
-    pause_ms: u64,
+    due: Duration,
+    backoff: Backoff,
 }
 
 impl LeadershipTransfers {
@@ -30,16 +32,14 @@ impl LeadershipTransfers {
             self.next = None;
             return None;
         }
-        let first = Attempt { number: 0, due_ms: now_ms, pause_ms: TRANSFER_BACKOFF_MIN_MS };
-        let Attempt { number, due_ms, pause_ms } = *self.next.get_or_insert(first);
-        if now_ms < due_ms {
+        let now = Duration::from_millis(now_ms);
+        let first = Attempt { number: 0, due: now, backoff: TRANSFER_BACKOFF };
+        let Attempt { number, due, mut backoff } = *self.next.get_or_insert(first);
+        if now < due {
             return None;
         }
-        self.next = Some(Attempt {
-            number: number + 1,
-            due_ms: now_ms + pause_ms,
-            pause_ms: (pause_ms * 2).min(TRANSFER_BACKOFF_MAX_MS),
-        });
+        let due = now + backoff.next_delay();
+        self.next = Some(Attempt { number: number + 1, due, backoff });
         Some(number)
     }
 }

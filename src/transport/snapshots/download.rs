@@ -22,8 +22,7 @@ use tonic::{Status, Streaming};
 use tracing::{debug, info, warn};
 
 use super::fail_point;
-use super::fetch::{FetchLimits, Links};
-use crate::transport::channels::backoff;
+use super::fetch::Links;
 
 /// Timeout for connecting, and for opening a stream.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(3);
@@ -230,8 +229,7 @@ impl Download {
                 return Err(FetchError::Silent { seconds, last: error });
             }
         }
-        let FetchLimits { backoff_min, backoff_max, .. } = self.links.limits;
-        let pause = backoff(self.failures, backoff_min, backoff_max);
+        let pause = self.links.limits.backoff.delay_with_jitter(self.failures, rand::random());
         self.failures += 1;
         self.unless_stopped(tokio::time::sleep(pause)).await
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use ledger_proto::convert::snapshots::{HELD_MAX, HoldInput, snapshot_id};
 use ledger_proto::internal::snapshots_client::SnapshotsClient;
 use ledger_shard::{FetchSnapshot, SnapshotFetcher, SnapshotId, SnapshotManifest, SnapshotStore};
-use ledger_types::{NodeId, ShardId};
+use ledger_types::{Backoff, NodeId, ShardId};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -32,10 +32,8 @@ use crate::transport::forwarding_proof::MemberPass;
 pub struct FetchLimits {
     /// Maximum number of concurrent fetches.
     pub fetches_max: usize,
-    /// Initial backoff before an interrupted stream is reopened.
-    pub backoff_min: Duration,
-    /// Maximum backoff.
-    pub backoff_max: Duration,
+    /// Backoff before an interrupted stream is reopened, applied with jitter.
+    pub backoff: Backoff,
     /// Timeout for the next chunk of an open stream.
     pub chunk_wait_max: Duration,
     /// Interval between keepalives to senders, while their snapshots are queued or being verified.
@@ -48,8 +46,7 @@ impl Default for FetchLimits {
     fn default() -> FetchLimits {
         FetchLimits {
             fetches_max: 2,
-            backoff_min: Duration::from_millis(250),
-            backoff_max: Duration::from_secs(2),
+            backoff: Backoff::new(Duration::from_millis(250), Duration::from_secs(2)),
             chunk_wait_max: Duration::from_secs(10),
             hold_every: Duration::from_secs(3),
             silence_max: Duration::from_secs(30),

@@ -12,7 +12,7 @@ use ledger_proto::internal::fetch_response::Reply;
 use ledger_proto::internal::snapshots_client::SnapshotsClient;
 use ledger_proto::internal::{FetchRejectionReason, FetchRequest, FetchResponse, HoldRequest};
 use ledger_shard::{FetchSnapshot, SnapshotFetcher as _, SnapshotId, SnapshotManifest};
-use ledger_types::{ClusterId, NodeId, ShardId};
+use ledger_types::{Backoff, ClusterId, NodeId, ShardId};
 use tonic::Streaming;
 use tonic::transport::Endpoint;
 
@@ -29,8 +29,7 @@ fn serve_limits() -> ServeLimits {
 
 fn fetch_limits() -> FetchLimits {
     FetchLimits {
-        backoff_min: Duration::from_millis(5),
-        backoff_max: Duration::from_millis(20),
+        backoff: Backoff::new(Duration::from_millis(5), Duration::from_millis(20)),
         ..FetchLimits::default()
     }
 }
