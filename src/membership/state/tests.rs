@@ -7,8 +7,8 @@ use ledger_shard::{Lane, Outbox};
 
 use super::*;
 use crate::cluster::bootstrap::probe::known_level_of;
-use crate::membership::Membership;
-use crate::membership::proof::Purpose;
+use crate::membership::proof::{Credentials, Purpose};
+use crate::membership::{InitialMember, Membership};
 use crate::transport::test_nodes::{
     MemoryRows, TestNode, TestSink, WAIT_TIMEOUT, introduction, limits, message, pair, voter,
 };
