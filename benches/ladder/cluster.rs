@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use crossbeam::channel::{Receiver, Sender, bounded};
 use ledger_shard::boot::create_shard;
 use ledger_shard::{
-    BlockListener, Clock, Driver, DriverConfig, DriverMode, DriverParts, NoSnapshots, Outbox,
-    ProposeOutcome, ShardHandle, Store, StoreConfig, SystemClock, abort_process,
+    BlockListener, Clock, Driver, DriverConfig, DriverParts, NoSnapshots, Outbox, ProposeOutcome,
+    ShardHandle, Store, StoreConfig, SystemClock, abort_process,
 };
 use ledger_shard_core::apply::{Applier, ApplyConfig, ApplyOutput, CommandResult, NewBlock};
 use ledger_shard_core::command::CommandKind;
@@ -75,7 +75,7 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Starts three nodes with 8 shards and waits until each shard has a leader and its vaults.
-    pub(crate) fn start(mode: DriverMode) -> Cluster {
+    pub(crate) fn start() -> Cluster {
         let wires = Arc::new(DirectNetwork::default());
         let mut drivers = Vec::new();
         let mut folders = Vec::new();
@@ -103,7 +103,7 @@ impl Cluster {
                 clock: Arc::new(SystemClock) as Arc<dyn Clock>,
                 fatal: abort_process(),
             };
-            let config = DriverConfig { mode, ..DriverConfig::default() };
+            let config = DriverConfig::default();
             drivers.push(Driver::start(parts, config).expect("a driver"));
             folders.push(folder);
         }

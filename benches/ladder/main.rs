@@ -14,7 +14,6 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use cost::Cost;
-use ledger_shard::DriverMode;
 
 /// How long each rung runs.
 const RUN_TIME: Duration = Duration::from_secs(4);
@@ -31,32 +30,28 @@ fn main() -> ExitCode {
     let time = seconds.map_or(RUN_TIME, Duration::from_secs);
     let mut rungs =
         vec![Rung { name: "a  empty RPC", cost: rpc::measure(time, IN_FLIGHT), replicas: 1 }];
-    for (mode, label) in [(DriverMode::Inline, "inline"), (DriverMode::Staged, "staged")] {
-        println!("driver mode: {label}");
-        let mut cluster = cluster::Cluster::start(mode);
-        let rejected = cluster.run(time, IN_FLIGHT, cluster::Work::Rejected);
-        let entities = cluster.run(time, IN_FLIGHT, cluster::Work::Entities);
-        let relationships = cluster.run(time, IN_FLIGHT, cluster::Work::Relationships);
-        cluster.stop();
-        rungs.push(Rung {
-            name: "b  Raft and log, empty apply",
-            cost: rejected,
-            replicas: cluster::NODES,
-        });
-        rungs.push(Rung { name: "c  rows alone", cost: cluster::rows_alone(time), replicas: 1 });
-        rungs.push(Rung {
-            name: "d  rows, tree, block, session",
-            cost: entities,
-            replicas: cluster::NODES,
-        });
-        rungs.push(Rung {
-            name: "e  the same, relationship",
-            cost: relationships,
-            replicas: cluster::NODES,
-        });
-        print(&rungs);
-        rungs.truncate(1);
-    }
+    let mut cluster = cluster::Cluster::start();
+    let rejected = cluster.run(time, IN_FLIGHT, cluster::Work::Rejected);
+    let entities = cluster.run(time, IN_FLIGHT, cluster::Work::Entities);
+    let relationships = cluster.run(time, IN_FLIGHT, cluster::Work::Relationships);
+    cluster.stop();
+    rungs.push(Rung {
+        name: "b  Raft and log, empty apply",
+        cost: rejected,
+        replicas: cluster::NODES,
+    });
+    rungs.push(Rung { name: "c  rows alone", cost: cluster::rows_alone(time), replicas: 1 });
+    rungs.push(Rung {
+        name: "d  rows, tree, block, session",
+        cost: entities,
+        replicas: cluster::NODES,
+    });
+    rungs.push(Rung {
+        name: "e  the same, relationship",
+        cost: relationships,
+        replicas: cluster::NODES,
+    });
+    print(&rungs);
     ExitCode::SUCCESS
 }
 

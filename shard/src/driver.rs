@@ -1,10 +1,9 @@
-//! The event loop that runs a node's shards: receive events, run one step, execute its effects. Log writes happen on the
-//! same thread or on their own; committed entries go to the apply thread.
+//! The event loop that runs a node's shards: receive events, run one step, execute its effects. The loop writes and syncs
+//! the Raft log itself; committed entries go to the apply thread.
 //!
-//! The loop tracks waiting callers and bounds the work outstanding in each stage. All decisions are the core's: the
-//! loop only executes effects in order and reports the results. It never reorders a stage's batches.
+//! The loop tracks waiting callers and bounds the apply backlog. All decisions are the core's: the
+//! loop only executes effects in order and reports the results. It never reorders batches.
 
-mod log_stage;
 mod proposals;
 mod replicas;
 mod start;
@@ -27,15 +26,14 @@ use crate::callbacks::{Outbox, SnapshotFetcher};
 use crate::clock::Clock;
 use crate::corruption::CorruptReplicas;
 use crate::crash_point;
+use crate::elections::ElectionLog;
 use crate::handle::StatusWriter;
 use crate::ingress::{Event, ExclusiveJob, Permit, ReadWaiter, WriteWaiter};
-use crate::log_sink::LogBatch;
+use crate::log_sink::{LogBatch, LogSink};
 use crate::metrics::Metrics;
 use crate::rejections::Rejections;
 use crate::snapshots::Workers;
 use crate::store::StoreError;
-pub use log_stage::DriverMode;
-use log_stage::LogStage;
 use proposals::Proposals;
 use replicas::{Replicas, shard_of};
 #[cfg(test)]
@@ -55,7 +53,7 @@ pub(crate) struct EventLoop {
     events: Receiver<Event>,
     inputs: Vec<Input>,
     effects: Effects,
-    log: LogStage,
+    log: LogSink,
     apply: ApplySender,
     /// Bytes of committed entries waiting to be applied, above which steps pause.
     apply_backlog_bytes_max: u64,
@@ -72,6 +70,7 @@ pub(crate) struct EventLoop {
     replicas: Replicas,
     clock: Arc<dyn Clock>,
     rejections: Rejections,
+    elections: ElectionLog,
     outbox: Arc<dyn Outbox>,
     fetcher: Arc<dyn SnapshotFetcher>,
     metrics: Arc<Metrics>,
@@ -93,7 +92,6 @@ impl EventLoop {
                 self.execute();
             }
         };
-        self.log.finish();
         self.apply.close();
         // A thread that panicked has already terminated the process.
         let _ = apply_thread.join();
@@ -149,9 +147,9 @@ impl EventLoop {
         (is_idle && left > 0).then(|| Duration::from_millis(left))
     }
 
-    /// True if no further step should run until a stage reports.
+    /// True if no further step should run until the apply thread catches up.
     fn is_paused(&self) -> bool {
-        self.log.is_full() || self.apply_backlog_bytes() > self.apply_backlog_bytes_max
+        self.apply_backlog_bytes() > self.apply_backlog_bytes_max
     }
 
     fn apply_backlog_bytes(&self) -> u64 {
@@ -216,7 +214,7 @@ impl EventLoop {
             }
             Event::Remove(ended) => self.stop_removed(ended),
             Event::DeleteReleased(vault) => {
-                self.log.run_exclusive(ExclusiveJob::DeleteReleased(vault));
+                self.run_exclusive(ExclusiveJob::DeleteReleased(vault));
             }
             Event::Recover(recovery) => self.stop_to_recover(recovery),
             Event::Recovered(shard) => self.start_alone(shard),
@@ -236,10 +234,6 @@ impl EventLoop {
                     self.statuses.started(record);
                 }
                 self.inputs.push(input);
-            }
-            Event::Logged { inputs, batches } => {
-                self.log.logged(batches);
-                self.inputs.extend(inputs);
             }
             Event::Applied(inputs) => self.inputs.extend(inputs),
             Event::Refresh => self.statuses.changed(&self.core.awake_statuses()),
@@ -279,6 +273,9 @@ impl EventLoop {
         if !effects.rejected.is_empty() {
             self.rejections.note(&effects.rejected, self.clock.monotonic_ms());
         }
+        if !effects.changed.is_empty() {
+            self.elections.record(&effects.changed, self.clock.monotonic_ms());
+        }
         self.statuses.changed(&effects.changed);
         self.reply(&effects);
         // Before the log write, so that applying overlaps with its sync. These entries are durable already.
@@ -292,13 +289,14 @@ impl EventLoop {
             self.log.persist(log, &mut self.inputs);
         }
         for &wanted in &effects.fetches {
-            self.log.fetch(wanted, &mut self.inputs);
+            self.inputs.push(self.log.fetch(wanted));
         }
         self.snapshots(&mut effects);
         for &shard in &effects.reopens {
             self.open_again(shard);
         }
         for &ended in &effects.stopped {
+            self.elections.forget(ended.shard);
             self.end_stopped(ended);
         }
         // Reuse the allocations of the lists that every write fills.
@@ -306,6 +304,12 @@ impl EventLoop {
         proposed.clear();
         changed.clear();
         self.effects = Effects { proposed, changed, ..Effects::default() };
+    }
+
+    /// Starts a job once all earlier entries are applied. From then on, only the job writes the shard's rows.
+    fn run_exclusive(&self, job: ExclusiveJob) {
+        self.log.before_exclusive(&job);
+        self.apply.send_exclusive(job);
     }
 
     /// Passes snapshot work to the worker threads.
@@ -323,7 +327,7 @@ impl EventLoop {
             self.workers.discard(shard, id);
         }
         for wanted in effects.installs.drain(..) {
-            self.log.run_exclusive(ExclusiveJob::Install(Box::new(wanted)));
+            self.run_exclusive(ExclusiveJob::Install(Box::new(wanted)));
         }
     }
 

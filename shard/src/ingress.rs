@@ -161,11 +161,6 @@ pub(crate) enum Event {
     Recover(QuorumRecovery),
     /// Quorum recovery has rewritten the replica's rows: restart it.
     Recovered(ShardId),
-    /// The log stage has finished this many batches.
-    Logged {
-        inputs: Vec<Input>,
-        batches: usize,
-    },
     /// The apply stage has finished some entries.
     Applied(Vec<Input>),
     /// Update the statuses of the awake shards.

@@ -1,4 +1,4 @@
-//! Writes and syncs Raft log rows for the log stage.
+//! Writes and syncs Raft log rows for the event loop.
 //!
 //! Everything that a step writes shares one batch and at most one sync (group commit), and nothing is acknowledged
 //! before that sync. A failed write or sync is never retried, because the content of the disk is then unknown.
@@ -22,7 +22,7 @@ use tracing::warn;
 
 use crate::callbacks::RowsCompletion;
 use crate::clock::cpu_wait_ns;
-use crate::corruption::{is_transient_error, retry_on_exhaustion};
+use crate::corruption::retry_transient;
 use crate::ingress::ExclusiveJob;
 use crate::metrics::{Metrics, SYNC_BUCKETS};
 use crate::reads::scan;
@@ -76,64 +76,57 @@ impl LogSink {
         LogSink { store, promises, measured, metrics, fatal }
     }
 
-    /// Writes the batches as one, syncs once if any of them must be durable, and then acknowledges every Ready in them,
-    /// in order.
-    pub(crate) fn persist(&self, log_batches: &mut Vec<LogBatch>, inputs: &mut Vec<Input>) {
-        let must_sync = log_batches.iter().any(LogBatch::must_sync);
-        if let Err(error) = self.write(log_batches, must_sync) {
+    /// Writes the batch, syncs if any part of it must be durable, and then acknowledges every Ready in it, in order.
+    pub(crate) fn persist(&self, log_batch: LogBatch, inputs: &mut Vec<Input>) {
+        if let Err(error) = self.write(&log_batch) {
             self.fatal.end(&error.to_string());
         }
-        for log_batch in log_batches.drain(..) {
-            for done in log_batch.persist {
-                inputs.push(Input::Persisted { shard: done.shard, ready: done.ready });
-            }
-            for completion in log_batch.completions {
-                completion();
-            }
+        for done in log_batch.persist {
+            inputs.push(Input::Persisted { shard: done.shard, ready: done.ready });
+        }
+        for completion in log_batch.completions {
+            completion();
         }
     }
 
-    fn write(&self, log_batches: &[LogBatch], must_sync: bool) -> Result<(), StoreError> {
-        let persists = || log_batches.iter().flat_map(|log_batch| &log_batch.persist);
-        let entries = || persists().flat_map(|one| &one.entries);
+    fn write(&self, log_batch: &LogBatch) -> Result<(), StoreError> {
+        let entries = || log_batch.persist.iter().flat_map(|one| &one.entries);
         let entry_bytes: usize = entries().map(|entry| entry.data.len() + 64).sum();
-        let mut batch = self.store.batch(entry_bytes + 128 * log_batches.len());
-        for log_batch in log_batches {
-            let is_corrupt = |one: &&TruncateLog| one.replaced.is_some();
-            // Must come first, because the step may have a newer hard state.
-            for one in log_batch.truncations.iter().filter(is_corrupt) {
-                add_truncation(&mut batch, one);
-            }
-            for one in &log_batch.persist {
-                add_persist(&mut batch, one);
-                if let Some(hard_state) = &one.hard_state {
-                    self.add_promise(&mut batch, one.shard, hard_state.term);
-                }
-            }
-            for one in log_batch.truncations.iter().filter(|one| !is_corrupt(one)) {
-                add_truncation(&mut batch, one);
-            }
-            batch.extend(&log_batch.rows);
+        let mut batch = self.store.batch(entry_bytes + 128);
+        let is_corrupt = |one: &&TruncateLog| one.replaced.is_some();
+        // Must come first, because the step may have a newer hard state.
+        for one in log_batch.truncations.iter().filter(is_corrupt) {
+            add_truncation(&mut batch, one);
         }
+        for one in &log_batch.persist {
+            add_persist(&mut batch, one);
+            if let Some(hard_state) = &one.hard_state {
+                self.add_promise(&mut batch, one.shard, hard_state.term);
+            }
+        }
+        for one in log_batch.truncations.iter().filter(|one| !is_corrupt(one)) {
+            add_truncation(&mut batch, one);
+        }
+        batch.extend(&log_batch.rows);
         crash_point!("crash::log_write");
         let bytes = batch.write()?;
         crash_point!("crash::log_written");
         self.metrics.log_batches.fetch_add(1, Ordering::Relaxed);
         self.metrics.log_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.metrics.entries_persisted.fetch_add(entries().count() as u64, Ordering::Relaxed);
-        for one in log_batches.iter().flat_map(|log_batch| &log_batch.truncations) {
+        for one in &log_batch.truncations {
             self.metrics.log_truncations.fetch_add(1, Ordering::Relaxed);
             self.metrics
                 .log_entries_truncated
                 .fetch_add(one.index + 1 - one.first, Ordering::Relaxed);
         }
-        if must_sync {
+        if log_batch.must_sync() {
             let begin = Instant::now();
             let before_ns = self.is_measured(begin).then(cpu_wait_ns);
             self.store.sync()?;
             let stalled_ns = before_ns.map(|before| cpu_wait_ns().saturating_sub(before));
             let ns = u64::try_from(begin.elapsed().as_nanos()).unwrap_or(u64::MAX);
-            count_sync(&self.metrics, shards_of(log_batches), ns, stalled_ns);
+            count_sync(&self.metrics, shards_of(log_batch), ns, stalled_ns);
             crash_point!("crash::log_synced");
         }
         Ok(())
@@ -175,8 +168,9 @@ impl LogSink {
     /// Reads old entries back for a slow follower.
     pub(crate) fn fetch(&self, wanted: FetchLog) -> Input {
         self.metrics.fetches.fetch_add(1, Ordering::Relaxed);
-        match fetch(&self.store, wanted) {
+        match retry_transient(StoreError::is_transient, || fetch(&self.store, wanted)) {
             Ok(entries) => Input::Fetched { shard: wanted.shard, low: wanted.low, entries },
+            Err(error) if error.is_transient() => self.fatal.end(&error.to_string()),
             Err(error) => {
                 let (shard, low) = (wanted.shard, wanted.low);
                 warn!(shard = shard.0, low, %error, "failed to read Raft log entries");
@@ -188,9 +182,9 @@ impl LogSink {
 
 /// A shard's [`PromiseRow`]; the default if it is corrupt.
 pub(crate) fn stored_promise(store: &Store, shard: ShardId) -> PromiseRow {
-    let row = retry_on_exhaustion(|| store.meta(&promise_key(shard)));
-    let is_short = row.as_ref().is_err_and(|error| is_transient_error(&error.to_string()));
-    assert!(!is_short, "a replica must not vote before its stored term is read: {row:?}");
+    let row = retry_transient(StoreError::is_transient, || store.meta(&promise_key(shard)));
+    let is_unknown = row.as_ref().is_err_and(StoreError::is_transient);
+    assert!(!is_unknown, "a replica must not vote before its stored term is read: {row:?}");
     row.ok().flatten().and_then(|row| PromiseRow::decode(&row).ok()).unwrap_or_default()
 }
 
@@ -243,10 +237,9 @@ fn add_truncation(batch: &mut StoreBatch<'_>, one: &TruncateLog) {
     batch.put(Family::Raft, &raft_local_key(one.shard), &local.encode());
 }
 
-/// The number of shards that wait for a sync of these batches.
-fn shards_of(log_batches: &[LogBatch]) -> usize {
-    let persists = log_batches.iter().flat_map(|log_batch| &log_batch.persist);
-    let synced = persists.filter(|one| one.must_sync);
+/// The number of shards that wait for a sync of this batch.
+fn shards_of(log_batch: &LogBatch) -> usize {
+    let synced = log_batch.persist.iter().filter(|one| one.must_sync);
     synced.map(|one| one.shard).collect::<BTreeSet<_>>().len()
 }
 
@@ -287,7 +280,7 @@ fn fetch(store: &Store, wanted: FetchLog) -> Result<Vec<LogEntry>, StoreError> {
     })?;
     match corruption {
         None => Ok(entries),
-        Some(detail) => Err(StoreError { doing: "read the Raft log", detail }),
+        Some(detail) => Err(StoreError::malformed_row("read the Raft log", detail)),
     }
 }
 

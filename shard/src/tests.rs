@@ -37,9 +37,8 @@ use tempfile::TempDir;
 use crate::ingress::Completion;
 use crate::reads::scan;
 use crate::{
-    AppliedCommand, BlockListener, DriverConfig, DriverMode, DriverParts, Fatal, Outbox,
-    ProposeOutcome, ShardHandle, SnapshotError, SnapshotFetcher, Store, StoreConfig, StoreView,
-    boot,
+    AppliedCommand, BlockListener, DriverConfig, DriverParts, Fatal, Outbox, ProposeOutcome,
+    ShardHandle, SnapshotError, SnapshotFetcher, Store, StoreConfig, StoreView, boot,
 };
 
 const NODES: [u64; 3] = [1, 2, 3];
@@ -251,10 +250,10 @@ fn wake(node: u64, handle: &ShardHandle) {
     }
 }
 
-fn config(mode: DriverMode, tick_ms: u64) -> DriverConfig {
+fn config(tick_ms: u64) -> DriverConfig {
     // A small cache, so that a follower that was away gets entries from disk.
     let core = CoreConfig { tick_ms, cache_bytes_per_shard: 4096, ..CoreConfig::default() };
-    DriverConfig { core, mode, apply_batch_bytes: 64 << 10, ..DriverConfig::default() }
+    DriverConfig { core, apply_batch_bytes: 64 << 10, ..DriverConfig::default() }
 }
 
 fn create_vault(shard: u64) -> Vec<u8> {

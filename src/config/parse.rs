@@ -5,7 +5,6 @@ use std::path::PathBuf;
 
 use ledger_client::files::reject_url;
 use ledger_proof::Threshold;
-use ledger_shard::DriverMode;
 use ledger_types::check_name;
 
 /// Parses an integer in `min..=max`.
@@ -89,14 +88,6 @@ pub(super) fn signature_threshold(
 
 pub(super) fn flag(text: &str) -> Result<bool, String> {
     text.parse().map_err(|_| "expected true or false".to_owned())
-}
-
-pub(super) fn driver_mode(text: &str) -> Result<DriverMode, String> {
-    match text {
-        "inline" => Ok(DriverMode::Inline),
-        "staged" => Ok(DriverMode::Staged),
-        _ => Err("expected inline or staged".to_owned()),
-    }
 }
 
 pub(super) fn log_format(text: &str) -> Result<Option<bool>, String> {

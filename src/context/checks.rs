@@ -13,7 +13,7 @@ use super::{NodeContext, NodeSlot, Stage};
 
 /// The driver steps at every tick. After this long without a step it counts as stuck.
 const STEP_AGE_MAX_MS: u64 = 10_000;
-/// The log thread completes a liveness probe with its next sync. After this long without one, the disk counts as stuck.
+/// The event loop completes a liveness probe with its next sync. After this long without one, the disk counts as stuck.
 const PROBE_AGE_MAX: Duration = Duration::from_secs(30);
 /// How often the log's thread is sent a liveness probe.
 pub const LIVENESS_PROBE_INTERVAL: Duration = Duration::from_secs(5);

@@ -10,7 +10,6 @@ const FORBIDDEN_FILE_NAMES: &[&str] =
 const UNBOUNDED_QUEUES: &[&str] = &["unbounded_channel(", "unbounded()", "unbounded::<"];
 /// Files whose queues are bounded by bytes instead of length, each with a description of the bound.
 const BOUNDED_BY_BYTES: &[(&str, &str)] = &[
-    ("shard/src/driver/log_stage.rs", "steps pause while two log batches are unfinished"),
     ("shard/src/driver/start.rs", "events hold permits of the byte gauges in ingress.rs"),
     ("shard/src/ingress.rs", "a test's channel under the same gauges"),
 ];

@@ -19,7 +19,7 @@ use tracing::debug;
 
 use super::EventLoop;
 use crate::boot::{BootError, load_shard};
-use crate::corruption::{is_transient_error, retry_on_exhaustion};
+use crate::corruption::retry_transient;
 use crate::ingress::ExclusiveJob;
 use crate::log_sink::stored_promise;
 use crate::reads::StoreView;
@@ -87,7 +87,7 @@ impl EventLoop {
 
     /// Starts a shard from its current rows.
     pub(super) fn open_again(&mut self, shard: ShardId) -> bool {
-        match retry_on_exhaustion(|| self.read(shard)) {
+        match retry_transient(BootError::is_transient, || self.read(shard)) {
             Ok(record) => self.start(record),
             Err(error) => self.leave_out(shard, &error),
         }
@@ -123,15 +123,15 @@ impl EventLoop {
     /// Marks an unreadable shard as stopped. The other shards keep running.
     fn leave_out(&mut self, shard: ShardId, error: &BootError) -> bool {
         assert!(
-            !is_transient_error(&error.to_string()),
-            "resource exhaustion while opening a shard requires a restart: {error}"
+            !error.is_transient(),
+            "a persistent I/O error while opening a shard requires a restart: {error}"
         );
         self.corruptions.stopped(shard, &error.to_string());
         self.statuses.unreadable(shard);
         false
     }
 
-    /// Tells the core to stop a replica that was removed from its shard.
+    /// Stops a replica in the core that was removed from its shard.
     pub(super) fn stop_removed(&mut self, ended: StoppedReplica) {
         let StoppedReplica { shard, replica_id } = ended;
         if self.replicas.release(ended) {
@@ -141,7 +141,7 @@ impl EventLoop {
         }
     }
 
-    /// Tells the core to stop a replica for quorum recovery, unless recovery is already in progress.
+    /// Stops a replica in the core for quorum recovery, unless recovery is already in progress.
     pub(super) fn stop_to_recover(&mut self, recovery: QuorumRecovery) {
         let QuorumRecovery { shard, replica_id, .. } = recovery;
         let is_known = self.replicas.recovering.contains_key(&shard);
@@ -161,7 +161,7 @@ impl EventLoop {
             Some(recovery) => ExclusiveJob::Recover(*recovery),
             None => unreachable!("a replica stops only on request"),
         };
-        self.log.run_exclusive(job);
+        self.run_exclusive(job);
     }
 
     /// Restarts a replica after quorum recovery. It campaigns immediately, since it is the only voter.

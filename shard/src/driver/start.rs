@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use thiserror::Error;
 
 use super::replicas::Replicas;
-use super::{DriverMode, EventLoop, LogStage, Proposals};
+use super::{EventLoop, Proposals};
 use crate::Fatal;
 use crate::apply_stage::ApplyStage;
 use crate::apply_threads::ApplyThreads;
@@ -25,6 +25,7 @@ use crate::callbacks::{BlockListener, Outbox, SnapshotFetcher};
 use crate::clock::Clock;
 use crate::corruption::CorruptReplicas;
 use crate::disk_space_tracker::DiskSpaceTracker;
+use crate::elections::ElectionLog;
 use crate::handle::{HandleState, ShardHandle, StatusWriter};
 use crate::ingress::{Event, Gauge, IN_FLIGHT_BYTES_MAX};
 use crate::log_sink::{LogBatch, LogSink};
@@ -42,8 +43,6 @@ pub struct DriverConfig {
     pub core: CoreConfig,
     /// The state machine's settings.
     pub apply: ApplyConfig,
-    /// The thread that writes the Raft log.
-    pub mode: DriverMode,
     /// Bytes of in-flight requests above which new ones are rejected as `Busy`.
     pub request_bytes_max: usize,
     /// Bytes of queued peer messages above which new ones are dropped.
@@ -63,7 +62,6 @@ impl Default for DriverConfig {
         DriverConfig {
             core: CoreConfig::default(),
             apply: ApplyConfig::default(),
-            mode: DriverMode::default(),
             request_bytes_max: IN_FLIGHT_BYTES_MAX,
             message_bytes_max: 64 << 20,
             apply_batch_bytes: 32 << 10,
@@ -170,7 +168,7 @@ pub(crate) struct Assembly {
     pub(crate) reader: StateReader,
 }
 
-/// Assembles a driver. Starts the log and snapshot threads.
+/// Assembles a driver. Starts the snapshot threads.
 pub(crate) fn assemble(parts: DriverParts, config: DriverConfig) -> Result<Assembly, DriverError> {
     let (shared, events) = shared_state(&parts, &config)?;
     let DriverParts { store, node, records, hibernated, fatal, .. } = parts;
@@ -188,7 +186,7 @@ pub(crate) fn assemble(parts: DriverParts, config: DriverConfig) -> Result<Assem
         fatal: fatal.clone(),
     })?;
     let reader = StateReader::new(store.clone(), applier.clone(), corruptions.clone());
-    let sink = LogSink::new(store.clone(), metrics.clone(), fatal.clone());
+    let log = LogSink::new(store.clone(), metrics.clone(), fatal.clone());
     let stage = ApplyStage {
         store: store.clone(),
         applier,
@@ -201,7 +199,6 @@ pub(crate) fn assemble(parts: DriverParts, config: DriverConfig) -> Result<Assem
     };
     let batch_bytes = config.apply_batch_bytes * config.apply_threads as u64;
     let apply = ApplyWorker::new(stage, batch_bytes, workers.exclusive(), shared.sender.clone());
-    let log = LogStage::start(config.mode, sink, apply.sender(), shared.sender.clone(), fatal)?;
     let seed = config.core.seed ^ store.seed();
     let core = CoreConfig { seed, boot_counter: store.boots(), ..config.core };
     let mut event_loop = EventLoop {
@@ -223,6 +220,7 @@ pub(crate) fn assemble(parts: DriverParts, config: DriverConfig) -> Result<Assem
         replicas: Replicas::new(&hibernated, store.clone(), node),
         clock: parts.clock,
         rejections: Rejections::new(metrics.clone()),
+        elections: ElectionLog::default(),
         outbox: parts.outbox,
         fetcher: parts.fetcher,
         metrics: metrics.clone(),

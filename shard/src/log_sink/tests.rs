@@ -1,4 +1,4 @@
-//! Tests for the log stage on a real database.
+//! Tests for the log sink on a real database.
 
 use std::sync::atomic::AtomicUsize;
 
@@ -29,6 +29,7 @@ fn bench() -> Bench {
 
 fn entry(index: u64, term: u64, len: usize) -> LogEntry {
     LogEntry { index, term, kind: EntryKind::Normal, data: vec![index as u8; len], checksum: None }
+        .sealed(ShardId(1))
 }
 
 fn persist(shard: u64, ready: u64, entries: Vec<LogEntry>) -> Persist {
@@ -62,21 +63,19 @@ fn sync_metrics_bucket_by_shards_and_exclude_cpu_wait() {
 }
 
 #[test]
-fn sync_is_shared_by_all_queued_batches() {
+fn sync_is_shared_by_all_shards_and_rows() {
     let bench = bench();
     let called = Arc::new(AtomicUsize::new(0));
     let seen = called.clone();
-    let mut rounds = vec![
-        round((1..=5).map(|shard| persist(shard, 1, vec![entry(6, 6, 10)])).collect()),
-        round(vec![persist(1, 2, vec![entry(7, 6, 10)])]),
-    ];
+    let mut batch = round((1..=5).map(|shard| persist(shard, 1, vec![entry(6, 6, 10)])).collect());
+    batch.persist.push(persist(1, 2, vec![entry(7, 6, 10)]));
     let key = b"checkpoint/x".to_vec();
-    rounds[1].rows = vec![RowWrite { family: Family::Meta, key, value: Some(vec![1]) }];
-    rounds[1].completions.push(Box::new(move || {
+    batch.rows = vec![RowWrite { family: Family::Meta, key, value: Some(vec![1]) }];
+    batch.completions.push(Box::new(move || {
         seen.fetch_add(1, Ordering::SeqCst);
     }));
     let mut inputs = Vec::new();
-    bench.sink.persist(&mut rounds, &mut inputs);
+    bench.sink.persist(batch, &mut inputs);
     let replied: Vec<(u64, u64)> = inputs
         .iter()
         .map(|input| match input {
@@ -98,7 +97,7 @@ fn commit_index_alone_is_written_without_sync() {
     let mut commit = persist(1, 1, Vec::new());
     commit.must_sync = false;
     let mut inputs = Vec::new();
-    bench.sink.persist(&mut vec![round(vec![commit])], &mut inputs);
+    bench.sink.persist(round(vec![commit]), &mut inputs);
     assert_eq!(inputs.len(), 1);
     assert_eq!(bench.metrics.snapshot().syncs, 0);
     let key = raft_hard_state_key(ShardId(1));
@@ -109,7 +108,7 @@ fn commit_index_alone_is_written_without_sync() {
 #[test]
 fn promise_keeps_lost_term_when_term_advances() {
     let (bench, shard) = (bench(), ShardId(1));
-    bench.sink.persist(&mut vec![round(vec![persist(1, 1, Vec::new())])], &mut Vec::new());
+    bench.sink.persist(round(vec![persist(1, 1, Vec::new())]), &mut Vec::new());
     let promise = || {
         let PromiseRow { term, lost_term } = stored_promise(&bench.store, shard);
         (term, lost_term)
@@ -121,7 +120,7 @@ fn promise_keeps_lost_term_when_term_advances() {
     bench.store.write(&[RowWrite { family, key, value }]).unwrap();
     let mut later = persist(1, 2, Vec::new());
     later.hard_state = Some(HardState { term: 8, vote: 1, commit: 5 });
-    bench.sink.persist(&mut vec![round(vec![later])], &mut Vec::new());
+    bench.sink.persist(round(vec![later]), &mut Vec::new());
     assert_eq!(promise(), (8, 6));
 }
 
@@ -129,10 +128,10 @@ fn promise_keeps_lost_term_when_term_advances() {
 fn overwritten_suffix_is_deleted_in_the_same_batch() {
     let bench = bench();
     let old = (6..=12).map(|index| entry(index, 6, 3)).collect();
-    bench.sink.persist(&mut vec![round(vec![persist(1, 1, old)])], &mut Vec::new());
+    bench.sink.persist(round(vec![persist(1, 1, old)]), &mut Vec::new());
     let mut new = persist(1, 2, vec![entry(9, 7, 3), entry(10, 7, 3)]);
     new.delete = Some((9, 12));
-    bench.sink.persist(&mut vec![round(vec![new])], &mut Vec::new());
+    bench.sink.persist(round(vec![new]), &mut Vec::new());
     let wanted = FetchLog { shard: ShardId(1), low: 6, high: 100, max_bytes: u64::MAX };
     let terms: Vec<(u64, u64)> =
         fetch(&bench.store, wanted).unwrap().iter().map(|one| (one.index, one.term)).collect();
@@ -166,10 +165,10 @@ fn truncation_survives_restart() {
         LogBatch { truncations, ..LogBatch::default() }
     };
     assert!(!cut(6, 20).is_empty());
-    sink.persist(&mut vec![written], &mut Vec::new());
+    sink.persist(written, &mut Vec::new());
     let syncs = metrics.snapshot().syncs;
-    // Two batches written as one, and nothing to acknowledge.
-    sink.persist(&mut vec![cut(6, 20), cut(21, 25)], &mut Vec::new());
+    sink.persist(cut(6, 20), &mut Vec::new());
+    sink.persist(cut(21, 25), &mut Vec::new());
     let after = metrics.snapshot();
     assert_eq!(after.syncs, syncs, "no sync of its own");
     assert_eq!((after.log_truncations, after.log_entries_truncated), (2, 20));
@@ -201,7 +200,7 @@ fn truncation_rewrites_corrupt_bounds_of_empty_log() {
     let truncations =
         vec![TruncateLog { shard, replica_id, first: 6, index: 5, term: 5, replaced }];
     let written = LogBatch { truncations, ..LogBatch::default() };
-    bench.sink.persist(&mut vec![written], &mut Vec::new());
+    bench.sink.persist(written, &mut Vec::new());
     let local = LocalState { truncated_index: 5, truncated_term: 5, replica_id };
     let expected = [encode_hard_state(&hard_state), local.encode()];
     let view = StoreView::live(&bench.store);
@@ -214,7 +213,7 @@ fn truncation_rewrites_corrupt_bounds_of_empty_log() {
 fn fetch_is_bounded_and_stops_at_gaps() {
     let bench = bench();
     let entries = [6, 7, 8, 10].map(|index| entry(index, 6, 100)).to_vec();
-    bench.sink.persist(&mut vec![round(vec![persist(1, 1, entries)])], &mut Vec::new());
+    bench.sink.persist(round(vec![persist(1, 1, entries)]), &mut Vec::new());
     let indexes = |low, high, max_bytes| -> Vec<u64> {
         let wanted = FetchLog { shard: ShardId(1), low, high, max_bytes };
         match bench.sink.fetch(wanted) {

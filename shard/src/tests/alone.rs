@@ -32,7 +32,7 @@ fn append(directory: &Path, command: &[u8]) {
     builder.push(command);
     let (kind, data) = (EntryKind::Normal, builder.finish());
     let (index, term) = (end.index + 1, end.term);
-    let entry = LogEntry { index, term, kind, data, checksum: None };
+    let entry = LogEntry { index, term, kind, data, checksum: None }.sealed(ShardId(SHARD));
     let (family, key) = (Family::Raft, raft_entry_key(ShardId(SHARD), index));
     store.write(&[RowWrite { family, key, value: Some(encode_raft_entry(&entry)) }]).unwrap();
     store.sync().unwrap();
@@ -95,8 +95,9 @@ fn check_lost_adoption(all: &RunningCluster) {
     }
 }
 
-fn check_quorum_recovery(mode: DriverMode) {
-    let mut all = RunningCluster::with(config(mode, 5));
+#[test]
+fn quorum_recovery() {
+    let mut all = RunningCluster::with(config(5));
     all.commit(&SHARDS.map(|shard| (shard, create_vault(shard))));
     all.commit(&[(SHARD, create(worn()))]);
     all.commit(&writes(0, 20));
@@ -160,14 +161,4 @@ fn check_quorum_recovery(mode: DriverMode) {
     all.start_node(SURVIVOR);
     all.handle(SURVIVOR).wake(ShardId(SHARD));
     all.commit(&[(SHARD, write(SHARD, 101, "later"))]);
-}
-
-#[test]
-fn quorum_recovery_inline() {
-    check_quorum_recovery(DriverMode::Inline);
-}
-
-#[test]
-fn quorum_recovery_staged() {
-    check_quorum_recovery(DriverMode::Staged);
 }

@@ -11,12 +11,11 @@ use super::*;
 use crate::{Driver, NoSnapshots, SystemClock, abort_process};
 
 const DIRECTORY_VARIABLE: &str = "LEDGER_TEST_DIRECTORY";
-const MODE_VARIABLE: &str = "LEDGER_TEST_MODE";
 const ACKNOWLEDGED: &str = "acknowledged ";
 const SHARD: u64 = 1;
 
 /// Starts a node that is its shard's only voter.
-fn start_alone(store: &Arc<Store>, mode: DriverMode, fatal: Fatal) -> Driver {
+fn start_alone(store: &Arc<Store>, fatal: Fatal) -> Driver {
     if store.boots() == 1 {
         let here = Replica { replica_id: ReplicaId(1), node: NodeId(1) };
         let record = ReplicaBoot::new_shard(ShardId(SHARD), ReplicaId(1), vec![here]);
@@ -34,7 +33,7 @@ fn start_alone(store: &Arc<Store>, mode: DriverMode, fatal: Fatal) -> Driver {
         clock: Arc::new(SystemClock),
         fatal,
     };
-    Driver::start(parts, config(mode, 10)).unwrap()
+    Driver::start(parts, config(10)).unwrap()
 }
 
 /// Proposes a command until it is committed.
@@ -61,12 +60,8 @@ fn long_key(number: u64) -> String {
 #[ignore = "runs in a process of its own, started by the other tests here"]
 fn child() {
     let directory = std::env::var_os(DIRECTORY_VARIABLE).expect("started by a test");
-    let mode = match std::env::var(MODE_VARIABLE).as_deref() {
-        Ok("staged") => DriverMode::Staged,
-        _ => DriverMode::Inline,
-    };
     let store = open_store(Path::new(&directory));
-    let driver = start_alone(&store, mode, abort_process());
+    let driver = start_alone(&store, abort_process());
     commit(&driver, &create_vault(SHARD));
     for number in 0..100_000 {
         commit(&driver, &write(SHARD, number, &long_key(number)));
@@ -75,7 +70,7 @@ fn child() {
 }
 
 /// Runs the child with a limit on the size of any file, in blocks of the shell.
-fn start_child(directory: &TempDir, mode: &str, file_blocks_max: &str) -> Child {
+fn start_child(directory: &TempDir, file_blocks_max: &str) -> Child {
     let script = "trap '' XFSZ; ulimit -c 0; ulimit -f \"$1\"; shift; exec \"$@\"";
     let this = std::env::current_exe().unwrap();
     Process::new("sh")
@@ -83,7 +78,6 @@ fn start_child(directory: &TempDir, mode: &str, file_blocks_max: &str) -> Child 
         .arg(this)
         .args(["--exact", "tests::dying::child", "--ignored", "--nocapture"])
         .env(DIRECTORY_VARIABLE, directory.path())
-        .env(MODE_VARIABLE, mode)
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .spawn()
@@ -99,7 +93,7 @@ fn acknowledged(child: &mut Child) -> impl Iterator<Item = u64> + use<> {
 fn assert_all_there(directory: &TempDir, acknowledged: u64) {
     let store = open_store(directory.path());
     assert_eq!(store.boots(), 2);
-    let driver = start_alone(&store, DriverMode::Inline, fatal_in_tests());
+    let driver = start_alone(&store, fatal_in_tests());
     commit(&driver, &write(SHARD, u64::MAX, "alive"));
     for number in 0..acknowledged {
         let key = long_key(number);
@@ -110,26 +104,22 @@ fn assert_all_there(directory: &TempDir, acknowledged: u64) {
 
 #[test]
 fn killed_node_keeps_acknowledged_writes() {
-    for mode in ["inline", "staged"] {
-        let directory = TempDir::new().unwrap();
-        let mut child = start_child(&directory, mode, "unlimited");
-        let mut writes = acknowledged(&mut child);
-        let last = writes.nth(99).expect("the child writes");
-        child.kill().unwrap();
-        let last = writes.last().unwrap_or(last);
-        assert_eq!(child.wait().unwrap().signal(), Some(9));
-        assert_all_there(&directory, last + 1);
-    }
+    let directory = TempDir::new().unwrap();
+    let mut child = start_child(&directory, "unlimited");
+    let mut writes = acknowledged(&mut child);
+    let last = writes.nth(99).expect("the child writes");
+    child.kill().unwrap();
+    let last = writes.last().unwrap_or(last);
+    assert_eq!(child.wait().unwrap().signal(), Some(9));
+    assert_all_there(&directory, last + 1);
 }
 
 #[test]
 fn failed_disk_write_aborts_process_without_data_loss() {
-    for mode in ["inline", "staged"] {
-        let directory = TempDir::new().unwrap();
-        let mut child = start_child(&directory, mode, "4096");
-        let last = acknowledged(&mut child).last().expect("some writes fit");
-        assert_eq!(child.wait().unwrap().signal(), Some(6), "the process aborts");
-        assert!(last < 99_999);
-        assert_all_there(&directory, last + 1);
-    }
+    let directory = TempDir::new().unwrap();
+    let mut child = start_child(&directory, "4096");
+    let last = acknowledged(&mut child).last().expect("some writes fit");
+    assert_eq!(child.wait().unwrap().signal(), Some(6), "the process aborts");
+    assert!(last < 99_999);
+    assert_all_there(&directory, last + 1);
 }

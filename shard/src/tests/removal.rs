@@ -51,8 +51,9 @@ fn replace(all: &RunningCluster, old: ReplicaId, new: Replica) {
     });
 }
 
-fn check_shard_leaves_and_returns(mode: DriverMode) {
-    let mut all = RunningCluster::with(config(mode, 20));
+#[test]
+fn shard_leaves_node_and_returns() {
+    let mut all = RunningCluster::with(config(20));
     all.commit(&SHARDS.map(|shard| (shard, create_vault(shard))));
     all.commit(&writes(0, 40));
     all.wait_until_quiescent();
@@ -96,18 +97,8 @@ fn check_shard_leaves_and_returns(mode: DriverMode) {
 }
 
 #[test]
-fn shard_leaves_node_and_returns_inline() {
-    check_shard_leaves_and_returns(DriverMode::Inline);
-}
-
-#[test]
-fn shard_leaves_node_and_returns_staged() {
-    check_shard_leaves_and_returns(DriverMode::Staged);
-}
-
-#[test]
 fn preferred_leader_overrides_default_until_cleared() {
-    let all = RunningCluster::with(config(DriverMode::Inline, 20));
+    let all = RunningCluster::with(config(20));
     all.commit(&SHARDS.map(|shard| (shard, create_vault(shard))));
     // By default, shard 1 prefers the second voter.
     wait_until("the default preference applies", || all.leader(MOVED) == Some(2));

@@ -1,4 +1,4 @@
-//! Three nodes on their own threads, in both modes, under load, with one of them crashing and returning.
+//! Three nodes on their own threads, under load, with one of them crashing and returning.
 
 use std::sync::Arc;
 use std::thread;
@@ -20,8 +20,8 @@ pub(super) struct RunningCluster {
 }
 
 impl RunningCluster {
-    fn start(mode: DriverMode) -> RunningCluster {
-        RunningCluster::with(config(mode, 20))
+    fn start() -> RunningCluster {
+        RunningCluster::with(config(20))
     }
 
     pub(super) fn with(config: DriverConfig) -> RunningCluster {
@@ -172,8 +172,9 @@ fn assert_written(all: &RunningCluster, numbers: std::ops::Range<u64>) {
     }
 }
 
-fn check_writes_survive_restarts(mode: DriverMode) {
-    let mut all = RunningCluster::start(mode);
+#[test]
+fn cluster_keeps_writes_across_restarts() {
+    let mut all = RunningCluster::start();
     all.commit(&SHARDS.map(|shard| (shard, create_vault(shard))));
     all.commit(&writes(0, 50));
     let victim = all.leader(1).unwrap_or(1);
@@ -211,8 +212,8 @@ fn check_writes_survive_restarts(mode: DriverMode) {
 
 /// A cluster with one node down and the others' logs truncated beyond its own. Also returns that node and the number of
 /// keys per shard.
-pub(super) fn left_behind(mode: DriverMode) -> (RunningCluster, u64, u64) {
-    let mut config = config(mode, 20);
+pub(super) fn left_behind() -> (RunningCluster, u64, u64) {
+    let mut config = config(20);
     config.core.log_entries_max = 20;
     let mut all = RunningCluster::with(config);
     all.commit(&SHARDS.map(|shard| (shard, create_vault(shard))));
@@ -234,8 +235,9 @@ pub(super) fn left_behind(mode: DriverMode) -> (RunningCluster, u64, u64) {
     (all, victim, written)
 }
 
-fn check_catch_up_by_snapshot(mode: DriverMode) {
-    let (mut all, victim, written) = left_behind(mode);
+#[test]
+fn lagging_node_catches_up_by_snapshot() {
+    let (mut all, victim, written) = left_behind();
     all.start_node(victim);
     all.commit(&writes(written, 10));
     all.wait_until_quiescent();
@@ -259,48 +261,26 @@ fn check_catch_up_by_snapshot(mode: DriverMode) {
 }
 
 #[test]
-fn lagging_node_catches_up_by_snapshot_inline() {
-    check_catch_up_by_snapshot(DriverMode::Inline);
-}
-
-#[test]
-fn lagging_node_catches_up_by_snapshot_staged() {
-    check_catch_up_by_snapshot(DriverMode::Staged);
-}
-
-#[test]
-fn cluster_keeps_writes_across_restarts_inline() {
-    check_writes_survive_restarts(DriverMode::Inline);
-}
-
-#[test]
-fn cluster_keeps_writes_across_restarts_staged() {
-    check_writes_survive_restarts(DriverMode::Staged);
-}
-
-#[test]
 fn shutdown_rejects_waiting_callers() {
-    for mode in [DriverMode::Inline, DriverMode::Staged] {
-        let mut all = RunningCluster::start(mode);
-        all.commit(&SHARDS.map(|shard| (shard, create_vault(shard))));
-        let leader = all.leader(1).unwrap_or(1);
-        // Alone, the leader cannot commit.
-        for node in NODES.into_iter().filter(|&node| node != leader) {
-            all.kill(node);
-        }
-        let (driver, _store) = all.nodes.remove(&leader).unwrap();
-        let replies: Vec<Reply> = (0..100)
-            .map(|number| {
-                let (reply, completion) = reply_slot();
-                let command = write(1, number, "never");
-                driver.handle().propose(ShardId(1), command, u64::MAX, completion);
-                reply
-            })
-            .collect();
-        driver.shutdown().unwrap();
-        for reply in replies {
-            let outcome = reply.lock().unwrap().take().expect("answered when the node stopped");
-            assert!(outcome.is_err(), "{outcome:?}");
-        }
+    let mut all = RunningCluster::start();
+    all.commit(&SHARDS.map(|shard| (shard, create_vault(shard))));
+    let leader = all.leader(1).unwrap_or(1);
+    // Alone, the leader cannot commit.
+    for node in NODES.into_iter().filter(|&node| node != leader) {
+        all.kill(node);
+    }
+    let (driver, _store) = all.nodes.remove(&leader).unwrap();
+    let replies: Vec<Reply> = (0..100)
+        .map(|number| {
+            let (reply, completion) = reply_slot();
+            let command = write(1, number, "never");
+            driver.handle().propose(ShardId(1), command, u64::MAX, completion);
+            reply
+        })
+        .collect();
+    driver.shutdown().unwrap();
+    for reply in replies {
+        let outcome = reply.lock().unwrap().take().expect("answered when the node stopped");
+        assert!(outcome.is_err(), "{outcome:?}");
     }
 }

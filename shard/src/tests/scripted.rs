@@ -68,7 +68,7 @@ impl ScriptedCluster {
             let directory = root.path().join(node.to_string());
             let store = open_store(&directory);
             let parts = parts(node, store.clone(), network.clone(), clock.clone());
-            let config = config(DriverMode::Inline, TICK_MS);
+            let config = config(TICK_MS);
             let Assembly { event_loop, apply, handle, reader } = assemble(parts, config).unwrap();
             network.connect(node, handle.clone());
             let before = MetricsReading::default();
