@@ -24,7 +24,7 @@ pub use address::full_name;
 pub use error::ConfigError;
 pub use machine::Machine;
 pub use memory::available_bytes;
-use names::{LEGACY_PREFIX, is_foreign, legacy_setting, removed_setting, suggested_name, unknown};
+use names::{LEGACY_PREFIX, is_foreign, legacy_setting, suggested_name, unknown};
 pub use settings::{Config, DefaultValue, SETTINGS, Setting};
 
 /// The configuration source of a setting's value.
@@ -111,9 +111,6 @@ impl RawConfig {
     }
 
     fn take_variable(&mut self, name: &str, value: OsString) -> Result<(), ConfigError> {
-        if let Some(replacement) = removed_setting(name) {
-            return Err(ConfigError::Renamed { name: name.to_owned(), replacement });
-        }
         let present = legacy_setting(name);
         if let Some(present) = present {
             let warning = format!("{name} is deprecated; rename it to {present}");

@@ -273,8 +273,6 @@ mod tests {
         assert!(is_due(&deleted, Some(Duration::ZERO), 0), "clocks differ");
         assert!(!is_due(&deleted, Some(HOUR), 0));
         assert!(!is_due(&deleted, None, u64::MAX), "never");
-        let timeless = row(VaultStatus::Deleted, 0);
-        assert!(!is_due(&timeless, Some(HOUR), u64::MAX), "the deletion time is unknown");
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ledger_proof::system_entity::{CLUSTER_KEY, ClusterEntity, SystemEntity as _};
 use ledger_router::Directory;
-use ledger_shard::{ELASTIC_LEVEL, FEATURE_LEVEL, FEATURE_LEVEL_MIN};
+use ledger_shard::{FEATURE_LEVEL, FEATURE_LEVEL_MIN};
 use tracing::{error, info, warn};
 
 use super::ClusterAccess;
@@ -34,11 +34,6 @@ pub fn of_cluster(directory: &Directory) -> u32 {
 
 fn level_of(cluster: Option<&ClusterEntity>) -> u32 {
     cluster.map_or(0, |cluster| cluster.feature_level).max(FEATURE_LEVEL_MIN.into())
-}
-
-/// True if the cluster's feature level allows shard membership changes.
-pub fn is_elastic(directory: &Directory) -> bool {
-    of_cluster(directory) >= ELASTIC_LEVEL.into()
 }
 
 /// Applies changes of the cluster's level for as long as the node runs.
@@ -97,8 +92,9 @@ mod tests {
     #[test]
     fn feature_level_defaults_to_minimum() {
         let directory = Directory::new(VaultScope::All);
-        assert_eq!(of_cluster(&directory), 2, "the metadata is still empty");
-        for (revision, recorded, level) in [(1, 1, 2), (2, 2, 2), (3, 3, 3)] {
+        let min = u32::from(FEATURE_LEVEL_MIN);
+        assert_eq!(of_cluster(&directory), min, "the metadata is still empty");
+        for (revision, recorded, level) in [(1, min, min), (2, min + 1, min + 1)] {
             let id = ClusterId([1; 16]);
             let domain = "test.ledger".to_owned();
             let cluster = ClusterEntity { id, domain, feature_level: recorded };

@@ -8,7 +8,7 @@ use super::Origin;
 
 /// Configuration error.
 #[derive(Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum ConfigError {
     #[error("unknown setting `{key}` in the {origin}{}", suggestion.as_ref().map(|s| format!("; did you mean `{s}`?")).unwrap_or_default())]
     UnknownKey {
@@ -17,10 +17,6 @@ pub enum ConfigError {
         /// The most similar known key.
         suggestion: Option<String>,
     },
-    #[error(
-        "{name} was renamed to {replacement}; see `ledger --help` for the values that it accepts"
-    )]
-    Renamed { name: String, replacement: &'static str },
     #[error("invalid value `{value}` for {flag} (from the {origin}): {reason}")]
     BadValue { flag: &'static str, value: String, origin: Origin, reason: String },
     #[error("failed to read the configuration file {path}: {source}")]

@@ -1,4 +1,4 @@
-//! Classifies names that are not in the settings table: legacy and removed names, variables of other software, and
+//! Classifies names that are not in the settings table: legacy names, variables of other software, and
 //! typos, for which it suggests the closest setting by edit distance.
 
 use strsim::levenshtein;
@@ -58,36 +58,6 @@ pub(super) const REPLACED: &[(&str, &str)] = &[
     ("JOIN", "LEDGER_PEERS"),
     ("PEERS", "LEDGER_HEADLESS_SERVICE"),
 ];
-
-/// Variables of development builds, and their replacements. They are errors, not warnings, because falling back to a
-/// default can lose data: the retention of deleted vaults is one of them.
-pub(super) const REMOVED: &[(&str, &str)] = &[
-    ("LEDGER_BLOCK_CACHE_BYTES", "LEDGER_BLOCK_CACHE_SIZE"),
-    ("LEDGER_CHECKPOINT_INTERVAL_MS", "LEDGER_CHECKPOINT_INTERVAL"),
-    ("LEDGER_CLOCK_SKEW_MAX_MS", "LEDGER_MAX_CLOCK_SKEW"),
-    ("LEDGER_CONNECTIONS_MAX", "LEDGER_MAX_CONNECTIONS"),
-    ("LEDGER_DELETED_RETENTION_S", "LEDGER_DELETED_RETENTION"),
-    ("LEDGER_DISK_RESERVE_BYTES", "LEDGER_DISK_RESERVE"),
-    ("LEDGER_EXPIRY_INTERVAL_MS", "LEDGER_EXPIRY_INTERVAL"),
-    ("LEDGER_NODE_LOST_S", "LEDGER_NODE_LOST_TIMEOUT"),
-    ("LEDGER_NOTE_THRESHOLD", "LEDGER_SIGNATURE_THRESHOLD"),
-    ("LEDGER_RAFT_LOG_BYTES_MAX", "LEDGER_RAFT_LOG_MAX_SIZE"),
-    ("LEDGER_RAFT_LOG_ENTRIES_MAX", "LEDGER_RAFT_LOG_MAX_ENTRIES"),
-    ("LEDGER_READY_WAIT_S", "LEDGER_READINESS_TIMEOUT"),
-    ("LEDGER_REQUEST_MEMORY_BYTES", "LEDGER_REQUEST_MEMORY_LIMIT"),
-    ("LEDGER_SCRUB_BYTES_PER_SECOND", "LEDGER_SCRUB_RATE"),
-    ("LEDGER_SNAPSHOT_BYTES_PER_SECOND", "LEDGER_SNAPSHOT_RATE"),
-    ("LEDGER_STOP_WAIT_S", "LEDGER_SHUTDOWN_DRAIN_TIMEOUT"),
-    ("LEDGER_TICK_MS", "LEDGER_TICK_INTERVAL"),
-    ("LEDGER_TREE_CACHE_BYTES", "LEDGER_TREE_CACHE_SIZE"),
-    ("LEDGER_VAULT_REBUILD_S", "LEDGER_VAULT_REBUILD_DELAY"),
-    ("LEDGER_WRITE_BUFFER_BYTES", "LEDGER_WRITE_BUFFER_SIZE"),
-];
-
-/// Returns the replacement of a variable that is no longer read.
-pub(super) fn removed_setting(variable: &str) -> Option<&'static str> {
-    REMOVED.iter().find(|(name, _)| *name == variable).map(|(_, replacement)| *replacement)
-}
 
 /// Returns the current name of a legacy variable, if its value is compatible.
 pub(super) fn legacy_setting(variable: &str) -> Option<&'static str> {

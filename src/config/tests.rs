@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ledger_proof::Threshold;
 
-use super::names::{REMOVED, RENAMED, REPLACED};
+use super::names::{RENAMED, REPLACED};
 use super::*;
 
 fn gather(flags: &[(&str, &str)], env: &[(&str, &str)]) -> Result<RawConfig, ConfigError> {
@@ -79,7 +79,7 @@ fn legacy_variables_are_read_with_deprecation_warning() {
             "the current name takes precedence"
         );
     }
-    for (earlier, present) in RENAMED.iter().chain(REPLACED).chain(REMOVED) {
+    for (earlier, present) in RENAMED.iter().chain(REPLACED) {
         assert!(SETTINGS.iter().any(|setting| setting.env == *present), "{earlier}: {present}");
     }
 }
@@ -147,12 +147,6 @@ fn config_file_is_read_and_unknown_keys_rejected() {
     std::fs::write(&path, "data_dirr = 3\n").expect("written");
     let error = RawConfig::gather(&[], std::iter::empty(), Some(&path)).expect_err("unknown");
     assert!(error.to_string().contains("`data_dir`"), "{error}");
-}
-
-#[test]
-fn removed_variable_fails_and_names_its_replacement() {
-    let error = gather(&[], &[("LEDGER_DELETED_RETENTION_S", "never")]).expect_err("renamed");
-    assert!(error.to_string().contains("renamed to LEDGER_DELETED_RETENTION;"), "{error}");
 }
 
 #[test]
@@ -275,7 +269,7 @@ fn settings_table_in_docs_is_up_to_date() {
     let page = std::fs::read_to_string(&path).expect("the page exists");
     let (before, rest) = page.split_once(MARKS[0]).expect("the table begins");
     let (_, after) = rest.split_once(MARKS[1]).expect("the table ends");
-    let rows = SETTINGS.iter().map(|Setting { env, flag, default, doc }| {
+    let rows = SETTINGS.iter().map(|Setting { env, flag, default, doc, .. }| {
         let default = match default {
             DefaultValue::Literal(value) => format!("`{value}`"),
             DefaultValue::Derived(words, _) | DefaultValue::Unset(words) => (*words).to_owned(),

@@ -65,7 +65,7 @@ impl PeerDisks {
         *self.own.lock()
     }
 
-    /// Records a report that just arrived. Older builds send none.
+    /// Records a report that just arrived.
     pub fn note(&self, node: NodeId, report: Option<internal::DiskReport>) {
         let Some(report) = report else { return };
         let mut peers = self.peers.lock();

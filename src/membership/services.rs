@@ -14,7 +14,7 @@ use tokio_stream::Stream;
 use crate::error::Failure;
 
 /// The version of the internal protocol that this build speaks.
-pub const PROTOCOL_VERSION: u32 = 1;
+pub const PROTOCOL_VERSION: u32 = 2;
 /// Largest message between nodes in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Maximum number of Raft messages in a frame.
@@ -72,7 +72,7 @@ pub struct JoiningNode {
 
 /// Why a join request is rejected.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum JoinRejection {
     #[error("this node is not the metadata leader")]
     NotLeader {

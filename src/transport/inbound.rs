@@ -176,7 +176,7 @@ impl PeerService {
             JoinRejection::NameTaken(_) => RejectionReason::NameTaken,
             JoinRejection::Removed(_) => RejectionReason::Removed,
             JoinRejection::Unproved(_) => RejectionReason::Unproved,
-            // Earlier builds know this reason and do not retry.
+            // Like a protocol mismatch, this needs an upgrade, so the node must not retry.
             JoinRejection::Outdated { .. } => RejectionReason::ProtocolVersion,
             JoinRejection::Rejected(_) => RejectionReason::Malformed,
             JoinRejection::Unavailable(_) => RejectionReason::Unspecified,
@@ -483,7 +483,7 @@ impl InboundStream {
         let corrupt = count - messages.len();
         if corrupt > 0 {
             add(&metrics.corrupt, corrupt as u64);
-            tracing::warn!(node = %self.peer.node(), corrupt, "dropped corrupt Raft messages from peer");
+            tracing::warn!(node_id = %self.peer.node(), corrupt, "dropped corrupt Raft messages from peer");
         }
         self.sink.messages(self.peer.node(), messages);
     }
@@ -495,7 +495,7 @@ fn is_bounded(wire: &ledger_proto::internal::GroupMessage) -> bool {
     !matches!(counted, Err(ElementError::TooMany { .. } | ElementError::Group))
 }
 
-/// Decodes a message; `None` if its checksum does not match. Raft resends lost messages.
+/// Decodes a message; `None` if its checksum is missing or wrong. Raft resends lost messages.
 fn intact(wire: ledger_proto::internal::GroupMessage) -> Option<RaftMessage> {
     let checksum = wire.checksum;
     let message = RaftMessage {
@@ -507,5 +507,5 @@ fn intact(wire: ledger_proto::internal::GroupMessage) -> Option<RaftMessage> {
         commit: wire.commit,
         is_catching_up: wire.is_catching_up,
     };
-    checksum.is_none_or(|reported| reported == message_checksum(&message)).then_some(message)
+    (checksum == Some(message_checksum(&message))).then_some(message)
 }

@@ -6,12 +6,13 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use ledger_proof::NodeKey;
+use ledger_proto::convert::peers::delta_checksum;
 use ledger_proto::internal::peer_client::PeerClient;
 use ledger_proto::internal::{
     self, HelloRequest, LookupVaultResponse, PeerIdentity, RejectionReason, hello_response,
 };
 use ledger_shard::{JoinError, Lane, OutMessage, RaftMessage, StoreError};
-use ledger_types::{ClusterId, NodeId, ReplicaId, ShardId, StoreId, VaultRef};
+use ledger_types::{Backoff, ClusterId, NodeId, ReplicaId, ShardId, StoreId, VaultRef};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
@@ -90,7 +91,8 @@ impl MemoryRows {
         }
         rows.is_crashed |= is_lost || is_unreported;
         let detail = "the machine is off".to_owned();
-        if rows.is_crashed { Err(StoreError { doing: "write", detail }) } else { Ok(()) }
+        let kind = ledger_shard::StoreErrorKind::Transient;
+        if rows.is_crashed { Err(StoreError { doing: "write", kind, detail }) } else { Ok(()) }
     }
 }
 
@@ -224,12 +226,18 @@ impl MetadataService for TestDirectory {
     }
 
     async fn follow(&self, from_revision: u64, _: u64) -> Result<DirectoryStream, Failure> {
+        let sealed = |delta: internal::DirectoryDelta| internal::DirectoryDelta {
+            checksum: Some(delta_checksum(&delta)),
+            ..delta
+        };
         if let Some(deltas) = self.told.lock().clone() {
-            return Ok(Box::pin(tokio_stream::iter(deltas.into_iter().map(Ok))));
+            return Ok(Box::pin(tokio_stream::iter(deltas.into_iter().map(sealed).map(Ok))));
         }
         let first = internal::DirectoryDelta { revision: from_revision, ..Default::default() };
-        let stream =
-            tokio_stream::StreamExt::chain(tokio_stream::once(Ok(first)), tokio_stream::pending());
+        let stream = tokio_stream::StreamExt::chain(
+            tokio_stream::once(Ok(sealed(first))),
+            tokio_stream::pending(),
+        );
         Ok(Box::pin(stream))
     }
 
@@ -310,7 +318,7 @@ impl TestNode {
         transport
     }
 
-    /// Ends the listener and every connection at once.
+    /// Closes the listener and every connection immediately.
     pub(crate) async fn stop(&mut self) {
         if let Some((_, server)) = self.server.take() {
             self.state.close();
@@ -393,8 +401,8 @@ pub(crate) fn voter(number: u64, node: &TestNode) -> Voter {
 
 /// Limits with a short backoff.
 pub(crate) fn limits() -> TransportLimits {
-    let backoff_max = Duration::from_millis(100);
-    TransportLimits { backoff_min: Duration::from_millis(10), backoff_max, ..Default::default() }
+    let backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(100));
+    TransportLimits { backoff, ..Default::default() }
 }
 
 /// A message to node 2 with `number` as its shard.

@@ -8,7 +8,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::alike::assert_alike;
 use super::harness::*;
-use super::unknown_peers::Attacker;
+use super::unknown_peers::{Attacker, forged_message};
 
 /// raft-rs message types: `MsgAppend`, `MsgRequestVote`, `MsgHeartbeat` and `MsgTimeoutNow`.
 const APPEND: i32 = 3;
@@ -91,12 +91,7 @@ fn lies(victim: Victim, member: u64) -> Vec<internal::GroupMessage> {
     for from in [member, 4_242_424_242] {
         for message in &reported {
             let payload = RaftMessage { to: replica_id, from, ..message.clone() }.encode_to_vec();
-            messages.push(internal::GroupMessage {
-                from_incarnation: from,
-                to_incarnation: replica_id,
-                payload: payload.into(),
-                ..internal::GroupMessage::default()
-            });
+            messages.push(forged_message(from, replica_id, payload));
         }
     }
     messages
@@ -229,14 +224,14 @@ mod wire {
         async fn carry(self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf) {
             let mut bytes = vec![0; 256 * 1024];
             while let Ok(len @ 1..) = from.read(&mut bytes).await {
-                self.corruption(&mut bytes[..len]);
+                self.corrupt(&mut bytes[..len]);
                 if to.write_all(&bytes[..len]).await.is_err() {
                     return;
                 }
             }
         }
 
-        fn corruption(&self, bytes: &mut [u8]) {
+        fn corrupt(&self, bytes: &mut [u8]) {
             let mut next = self.0.lock();
             let Some(Corruption { text, at, bit }) = *next else { return };
             let found = bytes.windows(text.len()).position(|window| window == text);

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::{Command, Output};
 
-use ledger_cli::process::{ServerSpec, plan};
+use ledger_demo::process::{ServerSpec, plan};
 use ledger_proto::internal;
 use ledger_tests::server_program;
 
@@ -102,7 +102,7 @@ async fn nodes_of_different_clusters_reject_each_other() {
         name: theirs.name.clone(),
         node_id: theirs.node_id,
         boot_counter: 1,
-        protocol_version: 1,
+        protocol_version: ledger::membership::PROTOCOL_VERSION,
         address: other.address(),
         feature_level: 1,
         instance_id: vec![1; 16],

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use ledger::test_hooks::DIAL_VARIABLE;
 use ledger_proof::system_entity::{SystemEntity as _, TombstoneEntity, tombstone_key};
+use ledger_proto::convert::peers::delta_checksum;
 use ledger_proto::internal::peer_client::PeerClient;
 use ledger_proto::internal::peer_server::{Peer, PeerServer};
 use ledger_proto::internal::{
@@ -66,8 +67,8 @@ impl Peer for Liar {
                 let key = tombstone_key(lie.shard, lie.replica_id).into_bytes().into();
                 let value = lie.encode().into();
                 delta.entries.push(DirectoryEntry { key, value, deleted: false });
-                delta.checksum = None;
                 delta.revision = u64::MAX;
+                delta.checksum = Some(delta_checksum(&delta));
                 told.fetch_add(1, Ordering::Relaxed);
             }
             Ok(delta)

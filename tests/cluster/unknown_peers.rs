@@ -9,7 +9,7 @@ use std::sync::Arc;
 use ledger::membership::proof::{Credentials, Purpose, Statement, draw_challenge};
 use ledger::membership::{GenesisPromise, InitialMember, NodeIdentity};
 use ledger::transport::forwarding_proof::{ForwardingProofs, MemberPass};
-use ledger_cli::process::{ServerSpec, plan, start_all};
+use ledger_demo::process::{ServerSpec, plan, start_all};
 use ledger_proof::NodeKey;
 use ledger_proto::internal::peer_client::PeerClient;
 use ledger_proto::internal::{
@@ -18,10 +18,10 @@ use ledger_proto::internal::{
     promise_response,
 };
 use ledger_proto::method;
-use ledger_shard::{FEATURE_LEVEL, SystemClock};
+use ledger_shard::{FEATURE_LEVEL, RaftMessage, SystemClock, message_checksum};
 use ledger_tests::server_program;
 use ledger_types::access::Permission;
-use ledger_types::{ClusterId, NodeId, StoreId};
+use ledger_types::{ClusterId, NodeId, ReplicaId, ShardId, StoreId};
 use tokio::net::TcpListener;
 use tonic::Streaming;
 use tonic::transport::{Channel, Endpoint};
@@ -87,7 +87,7 @@ impl Attacker {
             name: "nobody".to_owned(),
             node_id: 999_999,
             boot_counter: 1,
-            protocol_version: 1,
+            protocol_version: ledger::membership::PROTOCOL_VERSION,
             address: address.to_owned(),
             feature_level: FEATURE_LEVEL.into(),
             instance_id: rand::random::<[u8; 16]>().to_vec(),
@@ -146,7 +146,7 @@ impl Attacker {
             public_key: identity.public_key,
             zone: String::new(),
             boot_counter: identity.boot_counter,
-            protocol_version: 1,
+            protocol_version: ledger::membership::PROTOCOL_VERSION,
             feature_level: FEATURE_LEVEL.into(),
             node_id: identity.node_id,
             instance_id: identity.instance_id,
@@ -387,11 +387,19 @@ async fn bootstrap_continues_after_promise_to_vanished_peer() {
 /// A raft-rs heartbeat with a very old term, to which every receiver responds.
 fn old_heartbeat(to: u8) -> GroupMessage {
     let (kind, from, term) = (8, 99, 1);
+    forged_message(from.into(), to.into(), vec![0x08, kind, 0x10, to, 0x18, from, 0x20, term])
+}
+
+/// A Raft message between replicas of `_system`. Its checksum is valid, so that the transport delivers it.
+pub(crate) fn forged_message(from: u64, to: u64, payload: Vec<u8>) -> GroupMessage {
+    let (shard, from, to) = (ShardId::SYSTEM, ReplicaId(from), ReplicaId(to));
+    let message = RaftMessage { shard, from, to, payload, ..RaftMessage::default() };
     GroupMessage {
-        group: 0,
-        from_incarnation: from.into(),
-        to_incarnation: to.into(),
-        payload: vec![0x08, kind, 0x10, to, 0x18, from, 0x20, term].into(),
+        group: shard.0,
+        from_incarnation: from.0,
+        to_incarnation: to.0,
+        checksum: Some(message_checksum(&message)),
+        payload: message.payload.into(),
         ..GroupMessage::default()
     }
 }

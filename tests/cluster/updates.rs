@@ -1,11 +1,11 @@
 //! Rolling upgrades and rollbacks under load, until raising the feature level rules out the earlier release.
 //!
-//! The next release is simulated by this build with a higher feature level. The drill `all_nodes_are_updated` takes the
+//! The next release is simulated by this build with a higher feature level. The drill `rolling_upgrade` takes the
 //! same steps with two real builds.
 
 use ledger::test_hooks::FEATURE_LEVEL_VARIABLE;
-use ledger_cli::process::ServerSpec;
-use ledger_shard::{ELASTIC_LEVEL, FEATURE_LEVEL};
+use ledger_demo::process::ServerSpec;
+use ledger_shard::FEATURE_LEVEL;
 
 use super::alike::assert_alike;
 use super::command_line::Tool;
@@ -63,12 +63,13 @@ async fn upgrade_can_be_rolled_back_until_feature_level_is_raised() {
             }
         }
     }
+    tool.rejects("cluster raise-feature-level", 64, &["confirm with --yes"]);
     // A node that is down could start again with any release.
     cluster.servers[1].stop().await.unwrap();
     tool.rejects(raise, 1, &[&cluster.servers[1].spec().name]);
     cluster.resume(1).await;
 
-    // The other nodes may not accept the new process at once.
+    // The other nodes may not accept the new process immediately.
     let raised = eventually("all nodes support the level", || client.raise_feature_level()).await;
     assert_eq!(raised, u32::from(NEXT_RELEASE));
     assert_eq!(tool.json(raise)["feature_level"], NEXT_RELEASE, "a repeated call changes nothing");
@@ -104,36 +105,4 @@ async fn new_cluster_uses_latest_feature_level_and_rejects_older_release() {
     older.resume().unwrap();
     older.wait_ready(READY_TIMEOUT).await.unwrap();
     cluster.node(0).put(vault, "still", b"here").await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn new_commands_are_rejected_until_feature_level_is_raised() {
-    if !may_run_without_authorization() {
-        return;
-    }
-    let before = (ELASTIC_LEVEL - 1).to_string();
-    let settings = [SHORT_TICK, (FEATURE_LEVEL_VARIABLE, before.as_str())];
-    let mut cluster = Cluster::start_with(3, &settings).await;
-    assert_level(&cluster, ELASTIC_LEVEL - 1).await;
-    for number in 0..3 {
-        update(&mut cluster, number, |spec| install(spec, THIS_RELEASE)).await;
-    }
-    let tool = Tool::of(&cluster);
-    let command = "cluster set replication-factor 1";
-    tool.rejects(command, 1, &["FEATURE_LEVEL_TOO_LOW"]);
-    // Renaming the copy is the last step of a restore, but the feature level is checked before any vault is copied.
-    cluster.vaults("acme", 1).await;
-    tool.json("snapshot create acme.tar.gz");
-    let restore = "snapshot restore acme.tar.gz -n acme --as copy";
-    tool.rejects(restore, 1, &["FEATURE_LEVEL_TOO_LOW"]);
-    let client = cluster.client().await;
-    let part = client.namespace_by_name("copy.part").await.unwrap().id;
-    let copied = client.vaults(Some(part)).await.unwrap();
-    assert!(copied.iter().all(|one| one.vault.vault.0 == 0), "{copied:?}");
-    let raise = "cluster raise-feature-level";
-    tool.rejects(raise, 64, &["previous release impossible: confirm with --yes"]);
-    assert_eq!(tool.json(&format!("{raise} --yes"))["feature_level"], THIS_RELEASE);
-    assert_level(&cluster, THIS_RELEASE).await;
-    tool.json(restore);
-    tool.json(command);
 }

@@ -47,10 +47,10 @@ pub(crate) fn entry(input: &[u8]) -> DecodeOutcome {
         !is_admitted || outcome == DecodeOutcome::Accepted,
         "admitted an entry that does not decode"
     );
-    // An entry at an earlier feature level may decode and still be rejected for containing newer commands.
-    let is_of_today = entry.feature_level == FEATURE_LEVEL && entry.time_ns >> 63 == 0;
+    // An entry may decode and still be rejected for its feature level or its time.
+    let is_supported = entry.feature_level == FEATURE_LEVEL && entry.time_ns >> 63 == 0;
     assert!(
-        is_admitted || !is_of_today || outcome == DecodeOutcome::Rejected,
+        is_admitted || !is_supported || outcome == DecodeOutcome::Rejected,
         "rejected an entry that decodes"
     );
     outcome

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use ledger_shard_core::command::CommandKind;
+use ledger_shard_core::command::init_vault::InitVault;
 use ledger_shard_core::effects::{
     Effects, Input, Now, OutMessage, RaftMessage, Replica, ReplicaBoot, Token,
 };
@@ -184,7 +185,8 @@ impl Cluster {
     fn propose(&mut self, number: u64) {
         let (vault, owner_epoch) = (VaultRef::new(1, number), OwnerEpoch(1));
         let kind = CommandKind::InitVault as u8;
-        let command = Command { kind, vault, owner_epoch, body: &[1] }.encode();
+        let command =
+            Command { kind, vault, owner_epoch, body: &InitVault::default().encode() }.encode();
         let (token, deadline_ms) = (Token(number), u64::MAX);
         self.report(1, Input::Propose { shard: RAFT_SHARD, token, command, deadline_ms });
     }

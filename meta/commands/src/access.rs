@@ -9,7 +9,6 @@ use ledger_proof::system_entity::{
 use ledger_types::access::{AccessScope, IDENTITY_BYTES_MAX, Permission, is_identity};
 
 use crate::draft::Draft;
-use crate::feature_level::ELASTIC_LEVEL;
 use crate::metadata_command::{InvalidCommand, MetadataCommand, Reply};
 use crate::result::{SystemFault, SystemRejection, SystemResult, reject_if};
 
@@ -26,8 +25,6 @@ pub struct SetGrant {
 }
 
 impl MetadataCommand for SetGrant {
-    const FIRST_LEVEL: u16 = ELASTIC_LEVEL;
-
     fn check(&self) -> Result<(), InvalidCommand> {
         let GrantEntity { identity, granted_by, .. } = &self.grant;
         match is_identity(identity) && granted_by.len() <= IDENTITY_BYTES_MAX {
@@ -84,8 +81,6 @@ pub struct RemoveGrant {
 }
 
 impl MetadataCommand for RemoveGrant {
-    const FIRST_LEVEL: u16 = ELASTIC_LEVEL;
-
     fn check(&self) -> Result<(), InvalidCommand> {
         if is_identity(&self.identity) { Ok(()) } else { Err(InvalidCommand::Identity) }
     }
@@ -118,8 +113,6 @@ pub struct SetAccessMode {
 }
 
 impl MetadataCommand for SetAccessMode {
-    const FIRST_LEVEL: u16 = ELASTIC_LEVEL;
-
     fn write(&self, out: &mut Writer<'_>) {
         out.flag(self.is_closed);
     }

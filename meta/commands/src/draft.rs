@@ -19,7 +19,6 @@ use crate::entity::{
     FIRST_BUNDLE, SHARD_BY_LOAD_PREFIX, ShardByLoadEntity, ShardVaultsEntity, closing_key,
     shard_by_load_key, shard_vaults_key, vault_sequence,
 };
-use crate::feature_level::ELASTIC_LEVEL;
 use crate::result::{PlanError, SystemFault, SystemRejection, increment, reject_if};
 
 /// Maximum number of candidate shards for a new vault, which bounds the rows read to place it.
@@ -276,14 +275,10 @@ impl<'a> Draft<'a> {
     pub(crate) fn shard_for(&self, vault: VaultRef) -> Result<Option<ShardId>, SystemFault> {
         let touches_order = |key: &String| key.starts_with(SHARD_BY_LOAD_PREFIX);
         assert!(!self.changes.keys().any(touches_order), "a command places at most one vault");
-        let cluster = self.get::<ClusterEntity>(CLUSTER_KEY)?;
-        let is_spread =
-            cluster.is_some_and(|cluster| cluster.feature_level >= ELASTIC_LEVEL.into());
-        let seen_max = if is_spread { 2 * PLACES_MAX } else { 1 };
         let mut emptiest: Vec<(String, Vec<u8>)> = Vec::new();
         self.view.scan(SHARD_BY_LOAD_PREFIX, &mut |key, value| {
             emptiest.push((key.to_owned(), value.to_vec()));
-            emptiest.len() < seen_max
+            emptiest.len() < 2 * PLACES_MAX
         })?;
         let places = (emptiest.len() / 2) as u64;
         let place = vault.namespace.0.wrapping_add(vault.vault.0).checked_rem(places).unwrap_or(0);

@@ -43,10 +43,7 @@ pub use namespaces::{
 pub use nodes::{NodeIntent, RaiseFeatureLevel, RegisterNode, RetireNode, SetNodeState};
 pub use recover_quorum::{Keeper, REOPENED_VAULTS_MAX, RecoverQuorum, ReopenVaults};
 pub use relocation::{BeginRelocation, EndRelocation};
-pub use replicas::{
-    ChangeReplicas, FinishChange, FinishReplacement, RemoveTombstones, ReplaceReplica,
-    TOMBSTONES_PER_COMMAND_MAX,
-};
+pub use replicas::{ChangeReplicas, FinishChange, RemoveTombstones, TOMBSTONES_PER_COMMAND_MAX};
 pub use restore_vault::RestoreVault;
 pub use result::{SystemFault, SystemRejection, SystemResult};
 pub use shards::{
@@ -119,7 +116,7 @@ macro_rules! system_command_table {
             pub fn first_level(body: &[u8]) -> u16 {
                 match body.first().copied() {
                     $(Some($code) => $command::FIRST_LEVEL,)+
-                    _ => 1,
+                    _ => feature_level::FEATURE_LEVEL_MIN,
                 }
             }
 
@@ -146,10 +143,6 @@ system_command_table! {
     5 => CreateVault,
     /// Records that a vault has its first block.
     6 => ActivateVault,
-    /// Replaces a replica of a shard with one on another node, in logs of earlier builds.
-    7 => ReplaceReplica,
-    /// Records that a replacement is complete, in logs of earlier builds.
-    8 => FinishReplacement,
     /// Stores the proof of a trust bundle.
     9 => StoreBundleLink,
     /// Deletes a vault for clients; its shard then seals it.

@@ -10,6 +10,7 @@ use ledger_types::access::IDENTITY_BYTES_MAX;
 use thiserror::Error;
 
 use crate::draft::Draft;
+use crate::feature_level::FEATURE_LEVEL_MIN;
 use crate::result::{PlanError, SystemResult};
 
 /// The result of planning a command. A rejection discards the command's operations.
@@ -18,7 +19,7 @@ pub(crate) type Reply = Result<SystemResult, PlanError>;
 /// A kind of metadata command.
 pub(crate) trait MetadataCommand: Sized {
     /// The lowest feature level of a cluster in which it may be proposed: for a new kind, the one introduced with it.
-    const FIRST_LEVEL: u16 = 1;
+    const FIRST_LEVEL: u16 = FEATURE_LEVEL_MIN;
     /// The command adds non-essential persistent data, and therefore needs free disk space on the voters.
     const ADDS_DATA: bool = false;
     /// The command is rejected until the cluster is bootstrapped.
@@ -41,7 +42,7 @@ pub(crate) trait MetadataCommand: Sized {
 
 /// Why a command is rejected before it is encoded.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum InvalidCommand {
     /// A string is invalid.
     #[error(transparent)]

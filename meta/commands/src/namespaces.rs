@@ -13,7 +13,6 @@ use crate::draft::Draft;
 use crate::entity::{
     DeletionEntity, FIRST_OWNER_EPOCH, NAMESPACE_SEQUENCE, PUBLIC_ID_MAX, namespace_deletion_key,
 };
-use crate::feature_level::ELASTIC_LEVEL;
 use crate::metadata_command::{InvalidCommand, MetadataCommand, Reply, check_range};
 use crate::result::{PlanError, SystemRejection, SystemResult, increment, reject_if};
 use crate::vaults::{Retention, begin_deletion, place};
@@ -91,7 +90,6 @@ pub struct CreateNamespaceAs {
 }
 
 impl MetadataCommand for CreateNamespaceAs {
-    const FIRST_LEVEL: u16 = ELASTIC_LEVEL;
     const ADDS_DATA: bool = true;
 
     fn check(&self) -> Result<(), InvalidCommand> {
@@ -129,8 +127,6 @@ pub struct RenameNamespace {
 }
 
 impl MetadataCommand for RenameNamespace {
-    const FIRST_LEVEL: u16 = ELASTIC_LEVEL;
-
     fn check(&self) -> Result<(), InvalidCommand> {
         Ok(check_namespace_name(&self.name)?)
     }

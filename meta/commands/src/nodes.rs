@@ -15,7 +15,6 @@ use ledger_types::{InvalidInput, NodeId, StoreId, check_name};
 
 use crate::draft::Draft;
 use crate::entity::{DecommissionEntity, NODE_SEQUENCE, decommission_key};
-use crate::feature_level::ELASTIC_LEVEL;
 use crate::metadata_command::{InvalidCommand, MetadataCommand, Reply, check_range, read_list};
 use crate::result::{PlanError, SystemRejection, SystemResult, reject_if};
 
@@ -174,8 +173,6 @@ pub struct SetNodeState {
 }
 
 impl MetadataCommand for SetNodeState {
-    const FIRST_LEVEL: u16 = ELASTIC_LEVEL;
-
     fn check(&self) -> Result<(), InvalidCommand> {
         check_nodes("nodes", &self.nodes)
     }
@@ -233,8 +230,6 @@ pub struct RetireNode {
 }
 
 impl MetadataCommand for RetireNode {
-    const FIRST_LEVEL: u16 = ELASTIC_LEVEL;
-
     ledger_proof::fields!(node);
 
     fn plan(&self, draft: &mut Draft<'_>) -> Reply {
@@ -353,7 +348,7 @@ mod tests {
     fn register_rejects_replacement_that_would_lose_quorum() {
         run("found a b c                      => founded
              register c store=z               => node 4 created
-             register b store=y               => refused: replacing node 2 would permanently cost shard 0 its quorum; restore a disk, or use a different node name
+             register b store=y               => refused: replacing node ID 2 would permanently cost shard 0 its quorum; restore a disk, or use a different node name
              register d store=y               => node 5 created
              get node/2                       => node 2 b b:1 Active");
     }
@@ -365,10 +360,10 @@ mod tests {
              get node/3                       => node 3 c c:1 Removed
              get node/4                       => node 4 c c:1 Active
              register c store=z               => node 4 known, nothing changed
-             register c store=c               => refused: node 3 was removed from the cluster
-             register d store=c               => refused: node 3 was removed from the cluster
-             register c store=y key=c         => refused: the public key belongs to node 3
-             register c store=y key=z         => refused: the public key belongs to node 4
+             register c store=c               => refused: node ID 3 was removed from the cluster
+             register d store=c               => refused: node ID 3 was removed from the cluster
+             register c store=y key=c         => refused: the public key belongs to node ID 3
+             register c store=y key=z         => refused: the public key belongs to node ID 4
              get node/4                       => node 4 c c:1 Active
              register c store=y address=c:2   => node 5 created
              get node/4                       => node 4 c c:1 Removed
@@ -380,9 +375,9 @@ mod tests {
     #[test]
     fn stores_and_keys_belong_to_one_node() {
         run("found a b c                      => founded
-             register z store=b               => refused: the store is already registered as node 2 with a different name
-             register z store=z key=c         => refused: the public key belongs to node 3
-             register a store=a key=z         => refused: node 1 is registered with a different public key
+             register z store=b               => refused: the store is already registered as node ID 2 with a different name
+             register z store=z key=c         => refused: the public key belongs to node ID 3
+             register a store=a key=z         => refused: node ID 1 is registered with a different public key
              get sequence/node                => next 4");
     }
 
@@ -402,7 +397,7 @@ mod tests {
              drain 2           => set, nothing changed
              stay 2            => set
              get node/2        => node 2 b b:1 Active
-             drain 9           => refused: node 9 does not exist");
+             drain 9           => refused: node ID 9 does not exist");
     }
 
     #[test]
@@ -412,7 +407,7 @@ mod tests {
              decommission 1,2    => set
              drain 3             => refused: no active node would remain to hold replicas
              get node/3          => node 3 c c:1 Active
-             stay 2,9            => refused: node 9 does not exist
+             stay 2,9            => refused: node ID 9 does not exist
              get node/2          => node 2 b b:1 Draining");
     }
 
@@ -434,22 +429,22 @@ mod tests {
     fn removed_node_cannot_be_reactivated() {
         run("found a b c          => founded
              register c store=z   => node 4 created
-             stay 3               => refused: node 3 was removed from the cluster");
+             stay 3               => refused: node ID 3 was removed from the cluster");
     }
 
     #[test]
     fn retire_requires_empty_decommissioned_node() {
         run("found a b c          => founded
              register d store=d   => node 4 created
-             retire 4             => refused: node 4 is not being decommissioned
-             retire 9             => refused: node 9 does not exist
+             retire 4             => refused: node ID 4 is not being decommissioned
+             retire 9             => refused: node ID 9 does not exist
              decommission 3,4     => set
-             retire 3             => refused: shard 0 already has a replica on node 3
+             retire 3             => refused: shard 0 already has a replica on node ID 3
              retire 4             => retired 4
              get node/4           => node 4 d d:1 Removed
              keys decommission/   => decommission/3
              retire 4             => retired 4, nothing changed
-             register d store=d   => refused: node 4 was removed from the cluster
+             register d store=d   => refused: node ID 4 was removed from the cluster
              register d store=y   => node 5 created");
     }
 
@@ -457,14 +452,14 @@ mod tests {
     fn feature_level_rises_once_all_nodes_support_it() {
         run("raise 3 1            => refused: the cluster is not bootstrapped yet
              found a b c          => founded
-             raise 3 1,3          => refused: node 2 has not confirmed that it supports feature level 3
+             raise 3 1,3          => refused: node ID 2 has not confirmed that it supports feature level 3
              raise 3 1,2,3        => level 3
              get cluster          => cluster c1c1c1c1c1c1c1c1c1c1c1c1c1c1c1c1 test.ledger level 3
              raise 3 1,2,3        => level 3, nothing changed
              raise 2 1,2,3        => level 3, nothing changed
              raise 2 1            => level 3, nothing changed
              register d store=d   => node 4 created
-             raise 4 1,2,3        => refused: node 4 has not confirmed that it supports feature level 4
+             raise 4 1,2,3        => refused: node ID 4 has not confirmed that it supports feature level 4
              raise 4 1,2,3,4,9    => level 4");
     }
 

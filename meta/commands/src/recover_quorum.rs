@@ -15,7 +15,6 @@ use ledger_types::{NodeId, ReplicaId, ShardId, VaultRef};
 
 use crate::draft::Draft;
 use crate::entity::{DecommissionEntity, PendingEntity, decommission_key, pending_key};
-use crate::feature_level::ELASTIC_LEVEL;
 use crate::metadata_command::{InvalidCommand, MetadataCommand, Reply, check_range, read_list};
 use crate::nodes::{check_nodes, read_nodes, write_nodes};
 use crate::replicas::{bury, check_epoch};
@@ -52,8 +51,6 @@ pub struct RecoverQuorum {
 }
 
 impl MetadataCommand for RecoverQuorum {
-    const FIRST_LEVEL: u16 = ELASTIC_LEVEL;
-
     fn check(&self) -> Result<(), InvalidCommand> {
         check_nodes("nodes", &self.nodes)?;
         check_range("shards", self.keepers.len() as u64, 0..=SURVIVORS_MAX as u64)
@@ -221,8 +218,6 @@ pub struct ReopenVaults {
 }
 
 impl MetadataCommand for ReopenVaults {
-    const FIRST_LEVEL: u16 = ELASTIC_LEVEL;
-
     fn check(&self) -> Result<(), InvalidCommand> {
         check_range("vaults", self.vaults.len() as u64, 0..=REOPENED_VAULTS_MAX as u64)
     }
@@ -310,11 +305,11 @@ mod tests {
         Script::new(FIVE).run(&format!(
             "recover 2,3                      => refused: shard 1 would have no quorum on nodes that are cluster members
              recover 2,3 1/1000@1             => refused: shard 3 would have no quorum on nodes that are cluster members
-             recover 2,3 1/1001@1 3/1008@1    => refused: node 2 was removed from the cluster
+             recover 2,3 1/1001@1 3/1008@1    => refused: node ID 2 was removed from the cluster
              recover 2,3 1/1000@2 3/1008@1    => refused: shard 1 is at epoch 1
              recover 2,3 1/1008@1 3/1008@1    => refused: shard 1 has no replica 1008
              recover 2 1/1000@1               => refused: shard 1 still has a quorum
-             recover 9                        => refused: node 9 does not exist
+             recover 9                        => refused: node ID 9 does not exist
              get node/2                       => node 2 b b:1 Active
              recover 2,3 1/1000@1 3/1008@1    => set
              get node/2                       => node 2 b b:1 Removed
@@ -326,7 +321,7 @@ mod tests {
              get recovery/1                   => 1000 of shard 1 epoch 2 log epoch {epoch}
              keys bundle/                     => bundle/1
              recover 2,3                      => set, nothing changed
-             register b store=b               => refused: node 2 was removed from the cluster"
+             register b store=b               => refused: node ID 2 was removed from the cluster"
         ));
     }
 
@@ -387,7 +382,7 @@ mod tests {
              get bundle/2                 => bundle 2: a@1
              get bundle-link/2            =>
              keys recovery/               =>
-             change 0 epoch=2 add=1       => refused: shard 0 already has a replica on node 1");
+             change 0 epoch=2 add=1       => refused: shard 0 already has a replica on node ID 1");
     }
 
     #[test]

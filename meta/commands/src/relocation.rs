@@ -13,7 +13,6 @@ use ledger_types::{ShardId, VaultRef};
 
 use crate::draft::{Draft, EntityView};
 use crate::entity::{ShardVaultsEntity, shard_vaults_key};
-use crate::feature_level::ELASTIC_LEVEL;
 use crate::metadata_command::{InvalidCommand, MetadataCommand, Reply};
 use crate::result::{PlanError, SystemFault, SystemRejection, SystemResult, reject_if};
 use crate::shards::{CloseShard, create_beside, nodes_of, settled_shard};
@@ -175,7 +174,6 @@ pub struct BeginRelocation {
 }
 
 impl MetadataCommand for BeginRelocation {
-    const FIRST_LEVEL: u16 = ELASTIC_LEVEL;
     const ADDS_DATA: bool = true;
 
     fn check(&self) -> Result<(), InvalidCommand> {
@@ -250,8 +248,6 @@ pub struct EndRelocation {
 }
 
 impl MetadataCommand for EndRelocation {
-    const FIRST_LEVEL: u16 = ELASTIC_LEVEL;
-
     ledger_proof::fields!(transit);
 
     fn plan(&self, draft: &mut Draft<'_>) -> Reply {

@@ -11,7 +11,6 @@ use ledger_types::{NodeId, ReplicaId, ShardId};
 
 use crate::draft::Draft;
 use crate::entity::REPLICA_ID_SEQUENCE;
-use crate::feature_level::ELASTIC_LEVEL;
 use crate::metadata_command::{InvalidCommand, MetadataCommand, Reply, check_range, read_list};
 use crate::result::{PlanError, SystemFault, SystemRejection, SystemResult, increment, reject_if};
 use crate::trust_bundles::put_next_bundle;
@@ -34,8 +33,6 @@ pub struct ChangeReplicas {
 }
 
 impl MetadataCommand for ChangeReplicas {
-    const FIRST_LEVEL: u16 = ELASTIC_LEVEL;
-
     fn check(&self) -> Result<(), InvalidCommand> {
         let (add, remove) = (self.add.len() as u64, self.remove.len() as u64);
         let max = REPLICAS_MAX as u64;
@@ -74,8 +71,7 @@ impl MetadataCommand for ChangeReplicas {
         self.remove_from(&mut entity)?;
         let mut added = Vec::with_capacity(self.add.len());
         for &node in &self.add {
-            let has_room = entity.replicas.len() < REPLICAS_MAX;
-            check_node(&entity, node, has_room, draft)?;
+            check_node(&entity, node, draft)?;
             added.push(add_to(&mut entity, node, draft)?);
         }
         check_voters(&entity, draft)?;
@@ -117,17 +113,12 @@ pub(crate) fn check_epoch(entity: &ShardEntity, epoch: u64) -> Result<(), PlanEr
 }
 
 /// Rejects a node that cannot receive a replica of the shard.
-fn check_node(
-    entity: &ShardEntity,
-    node: NodeId,
-    has_room: bool,
-    draft: &Draft<'_>,
-) -> Result<(), PlanError> {
+fn check_node(entity: &ShardEntity, node: NodeId, draft: &Draft<'_>) -> Result<(), PlanError> {
     let shard = entity.id;
     let is_active = draft.node(node)?.state == NodeState::Active;
     reject_if(!is_active, SystemRejection::NodeNotActive { node })?;
     reject_if(entity.replica_on(node).is_some(), SystemRejection::ReplicaExists { shard, node })?;
-    reject_if(!has_room, SystemRejection::ShardFull { shard })
+    reject_if(entity.replicas.len() >= REPLICAS_MAX, SystemRejection::ShardFull { shard })
 }
 
 /// Adds a replica as a learner.
@@ -194,8 +185,6 @@ pub struct FinishChange {
 }
 
 impl MetadataCommand for FinishChange {
-    const FIRST_LEVEL: u16 = ELASTIC_LEVEL;
-
     ledger_proof::fields!(shard, epoch);
 
     fn plan(&self, draft: &mut Draft<'_>) -> Reply {
@@ -227,7 +216,7 @@ impl MetadataCommand for FinishChange {
 /// Maximum number of tombstones that one command removes.
 pub const TOMBSTONES_PER_COMMAND_MAX: usize = 1024;
 
-/// Removes the tombstones of replicas that their node has deleted. Until then, the tombstone is what tells the node to
+/// Removes the tombstones of replicas that their node has deleted. Until then, the tombstone instructs the node to
 /// delete the replica. Tombstones that do not exist or belong to another node are skipped.
 ///
 /// Fields: `node u64 ‖ count u16 ‖ (shard u64 ‖ replica ID u64)…`.
@@ -240,8 +229,6 @@ pub struct RemoveTombstones {
 }
 
 impl MetadataCommand for RemoveTombstones {
-    const FIRST_LEVEL: u16 = ELASTIC_LEVEL;
-
     fn check(&self) -> Result<(), InvalidCommand> {
         let count = self.replicas.len() as u64;
         check_range("tombstones", count, 1..=TOMBSTONES_PER_COMMAND_MAX as u64)
@@ -290,96 +277,6 @@ pub(crate) fn bury(
     let stone = TombstoneEntity { shard, replica_id, node, store_id, removed_at_ns };
     draft.put(tombstone_key(shard, replica_id), &stone);
     Ok(())
-}
-
-/// Replaces a replica with one on another node. Superseded by [`ChangeReplicas`], and kept to apply the logs of earlier
-/// builds.
-///
-/// Fields: `shard u64 ‖ old replica_id u64 ‖ node u64`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ReplaceReplica {
-    /// Shard whose replica is replaced.
-    pub shard: ShardId,
-    /// The replica to remove. During a change of the shard, only the joining replica may be named, and only once its
-    /// node was removed: it will never arrive, and another one replaces it.
-    pub old: ReplicaId,
-    /// The node of the new replica: active, and without a replica of the shard.
-    pub node: NodeId,
-}
-
-impl MetadataCommand for ReplaceReplica {
-    ledger_proof::fields!(shard, old, node);
-
-    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
-        let ReplaceReplica { shard, old, node } = *self;
-        let mut entity = draft.shard(shard)?;
-        let leaving = entity.replicas.iter().find(|one| one.replica_id == old).copied();
-        let leaving = leaving.ok_or(SystemRejection::NoSuchReplica { shard, replica_id: old })?;
-        let is_lost = entity.incoming().next() == Some(&leaving)
-            && draft.expect::<NodeEntity>(&node_key(leaving.node))?.state == NodeState::Removed;
-        let is_changing = entity.is_changing() && !is_lost;
-        reject_if(is_changing, SystemRejection::ShardChanging { shard })?;
-        draft.check_no_vault_move(shard)?;
-        let has_room = is_lost || entity.replicas.len() < REPLICAS_MAX;
-        check_node(&entity, node, has_room, draft)?;
-        if is_lost {
-            entity.replicas.retain(|one| one.replica_id != old);
-            bury(shard, &leaving, draft)?;
-        } else {
-            for one in &mut entity.replicas {
-                one.in_old_set = one.in_new_set;
-                one.in_new_set &= one.replica_id != old;
-            }
-        }
-        let replica_id = add_to(&mut entity, node, draft)?;
-        let epoch = put_changing(entity, draft)?;
-        Ok(SystemResult::ReplacementBegun { shard, replica_id, epoch })
-    }
-}
-
-/// Records that the shard has switched to its new voters. Superseded by [`FinishChange`], and kept to apply the logs of
-/// earlier builds.
-///
-/// Fields: `shard u64 ‖ old replica_id u64 ‖ epoch u64`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct FinishReplacement {
-    /// Shard whose replica was replaced.
-    pub shard: ShardId,
-    /// The removed replica.
-    pub old: ReplicaId,
-    /// The epoch of the shard's entity that the shard was found to match. Under a later one the joining replica may be
-    /// a different one that does not vote yet.
-    pub epoch: u64,
-}
-
-impl MetadataCommand for FinishReplacement {
-    ledger_proof::fields!(shard, old, epoch);
-
-    fn plan(&self, draft: &mut Draft<'_>) -> Reply {
-        let FinishReplacement { shard, old, epoch } = *self;
-        let mut entity = draft.shard(shard)?;
-        let Some(leaving) = entity.replicas.iter().find(|one| one.replica_id == old).copied()
-        else {
-            let is_gone = draft.get::<TombstoneEntity>(&tombstone_key(shard, old))?.is_some();
-            reject_if(!is_gone, SystemRejection::NoSuchReplica { shard, replica_id: old })?;
-            // A retry by a leader that did not receive the first result.
-            return Ok(SystemResult::ReplacementFinished { shard, epoch: entity.epoch });
-        };
-        check_epoch(&entity, epoch)?;
-        let stays = entity.leaving().next() != Some(&leaving);
-        reject_if(stays, SystemRejection::ReplicaNotLeaving { shard, replica_id: old })?;
-        entity.replicas.retain(|one| one.replica_id != old);
-        for one in &mut entity.replicas {
-            one.in_old_set = false;
-            if one.in_new_set {
-                one.role = ReplicaRole::Voter;
-            }
-        }
-        entity.epoch = increment(entity.epoch, "shard epoch")?;
-        bury(shard, &leaving, draft)?;
-        draft.put(shard_key(shard), &entity);
-        Ok(SystemResult::ReplacementFinished { shard, epoch: entity.epoch })
-    }
 }
 
 #[cfg(test)]

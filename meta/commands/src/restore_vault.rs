@@ -12,7 +12,6 @@ use ledger_types::{VaultId, VaultRef};
 
 use crate::draft::Draft;
 use crate::entity::{NAMESPACE_SEQUENCE, PUBLIC_ID_MAX, pending_key, vault_sequence};
-use crate::feature_level::ELASTIC_LEVEL;
 use crate::metadata_command::{InvalidCommand, MetadataCommand, Reply, check_range};
 use crate::namespaces::check_namespace_name;
 use crate::result::{PlanError, SystemFault, SystemRejection, SystemResult, increment, reject_if};
@@ -44,7 +43,6 @@ pub struct RestoreVault {
 }
 
 impl MetadataCommand for RestoreVault {
-    const FIRST_LEVEL: u16 = ELASTIC_LEVEL;
     const ADDS_DATA: bool = true;
 
     fn check(&self) -> Result<(), InvalidCommand> {

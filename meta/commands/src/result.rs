@@ -69,10 +69,6 @@ pub enum SystemResult {
     },
     /// The vault's shard has sealed it.
     VaultDeletionFinished { vault: VaultRef },
-    /// The shard is to add a replica.
-    ReplacementBegun { shard: ShardId, replica_id: ReplicaId, epoch: u64 },
-    /// The shard has a single voter set again.
-    ReplacementFinished { shard: ShardId, epoch: u64 },
     /// A membership change of the shard has begun.
     ReplicasChanging {
         shard: ShardId,
@@ -136,24 +132,24 @@ pub enum SystemResult {
 
 /// Why a `_system` command is rejected. Contains only codes and data, so that it is the same on every replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum SystemRejection {
     #[error("the cluster is not bootstrapped yet")]
     NotBootstrapped,
     #[error("cluster {cluster} is already bootstrapped")]
     AlreadyBootstrapped { cluster: ClusterId },
     #[error(
-        "replacing node {node} would permanently cost shard {shard} its quorum; restore a disk, or use a \
+        "replacing node ID {node} would permanently cost shard {shard} its quorum; restore a disk, or use a \
          different node name"
     )]
     MajorityAtRisk { node: NodeId, shard: ShardId },
-    #[error("the store is already registered as node {node} with a different name")]
+    #[error("the store is already registered as node ID {node} with a different name")]
     StoreTaken { node: NodeId },
-    #[error("node {node} is registered with a different public key")]
+    #[error("node ID {node} is registered with a different public key")]
     PublicKeyChanged { node: NodeId },
-    #[error("the public key belongs to node {node}")]
+    #[error("the public key belongs to node ID {node}")]
     PublicKeyTaken { node: NodeId },
-    #[error("node {node} was removed from the cluster")]
+    #[error("node ID {node} was removed from the cluster")]
     NodeRemoved { node: NodeId },
     #[error("no active node is available for a new shard")]
     NoNode,
@@ -199,8 +195,6 @@ pub enum SystemRejection {
     NoSuchShard { shard: ShardId },
     #[error("shard {shard} has no replica {replica_id}")]
     NoSuchReplica { shard: ShardId, replica_id: ReplicaId },
-    #[error("replica {replica_id} of shard {shard} is not being removed")]
-    ReplicaNotLeaving { shard: ShardId, replica_id: ReplicaId },
     #[error("shard {shard} is at epoch {current}")]
     OtherShardEpoch { shard: ShardId, current: u64 },
     #[error("shard {shard} has a membership change in progress")]
@@ -213,19 +207,19 @@ pub enum SystemRejection {
     NoMajority { shard: ShardId },
     #[error("shard {shard} still has a quorum")]
     MajorityAlive { shard: ShardId },
-    /// All voters of `_system` would leave at once, so none could sign the next trust bundle.
+    /// All voters of `_system` would leave in one change, so none could sign the next trust bundle.
     #[error("at least one voter of shard {shard} must stay")]
     AllVotersReplaced { shard: ShardId },
     #[error("shard {shard} already has the maximum number of replicas")]
     ShardFull { shard: ShardId },
-    #[error("node {node} does not exist")]
+    #[error("node ID {node} does not exist")]
     UnknownNode { node: NodeId },
     /// The node is draining or removed.
-    #[error("node {node} is draining or removed and cannot receive replicas")]
+    #[error("node ID {node} is draining or removed and cannot receive replicas")]
     NodeNotActive { node: NodeId },
-    #[error("shard {shard} already has a replica on node {node}")]
+    #[error("shard {shard} already has a replica on node ID {node}")]
     ReplicaExists { shard: ShardId, node: NodeId },
-    #[error("node {node} has not confirmed that it supports feature level {level}")]
+    #[error("node ID {node} has not confirmed that it supports feature level {level}")]
     UnknownFeatureLevel { node: NodeId, level: u32 },
     /// The shard takes part in an ownership transfer, which must finish first. Retryable.
     #[error("shard {shard} has an ownership transfer in progress")]
@@ -266,7 +260,7 @@ pub enum SystemRejection {
     UnknownBundle { sequence: u64 },
     #[error("no active node would remain to hold replicas")]
     LastNode,
-    #[error("node {node} is not being decommissioned")]
+    #[error("node ID {node} is not being decommissioned")]
     NodeNotDecommissioning { node: NodeId },
     #[error("there is no such grant")]
     NoGrant,
@@ -282,7 +276,7 @@ pub enum SystemRejection {
 
 /// Why a command cannot be planned. Fatal to the replica: either all replicas fail, or this one is corrupt.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum SystemFault {
     /// Stored state could not be read.
     #[error(transparent)]

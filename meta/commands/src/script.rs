@@ -295,11 +295,6 @@ pub(crate) fn parse_command(step: &str) -> SystemCommand {
 fn parse_members(step: &Step<'_>) -> Option<SystemCommand> {
     let (option, number) = (|name| step.option(name), |name| step.number(name));
     Some(match step.words[..] {
-        ["replace", shard, old] => SystemCommand::ReplaceReplica(ReplaceReplica {
-            shard: ShardId(parse(shard)),
-            old: ReplicaId(parse(old)),
-            node: NodeId(number("node").expect("a node")),
-        }),
         ["change", shard] => SystemCommand::ChangeReplicas(ChangeReplicas {
             shard: ShardId(parse(shard)),
             epoch: number("epoch").expect("an epoch"),
@@ -313,11 +308,6 @@ fn parse_members(step: &Step<'_>) -> Option<SystemCommand> {
         ["bury", node, replicas] => SystemCommand::RemoveTombstones(RemoveTombstones {
             node: NodeId(parse(node)),
             replicas: replicas.split(',').map(tombstone_named).collect(),
-        }),
-        ["finish", shard, old] => SystemCommand::FinishReplacement(FinishReplacement {
-            shard: ShardId(parse(shard)),
-            old: ReplicaId(parse(old)),
-            epoch: number("epoch").expect("an epoch"),
         }),
         ["recover", nodes, ref keepers @ ..] => SystemCommand::RecoverQuorum(RecoverQuorum {
             nodes: numbers(nodes, NodeId).into_iter().collect(),
@@ -556,12 +546,6 @@ fn reply(result: &SystemResult, unchanged: bool) -> String {
 
 fn member_response(result: &SystemResult, suffix: &str) -> String {
     match result {
-        SystemResult::ReplacementBegun { shard, replica_id, epoch } => {
-            format!("shard {shard} epoch {epoch} takes in {replica_id}")
-        }
-        SystemResult::ReplacementFinished { shard, epoch } => {
-            format!("shard {shard} epoch {epoch} is settled{suffix}")
-        }
         SystemResult::ReplicasChanging { shard, epoch, added } => {
             let added: String = added.iter().map(|id| format!(" {id}")).collect();
             let verb = if added.is_empty() { "adds nobody" } else { "adds" };

@@ -15,7 +15,6 @@ use crate::entity::{
     ClosingEntity, REPLICA_ID_SEQUENCE, REPLICATION_FACTOR_KEY, SHARD_SEQUENCE, SettingEntity,
     ShardVaultsEntity, closing_key, shard_vaults_key,
 };
-use crate::feature_level::ELASTIC_LEVEL;
 use crate::metadata_command::{InvalidCommand, MetadataCommand, Reply, check_range};
 use crate::replicas::bury;
 use crate::result::{PlanError, SystemFault, SystemRejection, SystemResult, reject_if};
@@ -124,7 +123,6 @@ pub struct CreateSibling {
 }
 
 impl MetadataCommand for CreateSibling {
-    const FIRST_LEVEL: u16 = ELASTIC_LEVEL;
     const ADDS_DATA: bool = true;
 
     ledger_proof::fields!(shard);
@@ -218,8 +216,6 @@ pub struct CloseShard {
 }
 
 impl MetadataCommand for CloseShard {
-    const FIRST_LEVEL: u16 = ELASTIC_LEVEL;
-
     ledger_proof::fields!(shard);
 
     fn plan(&self, draft: &mut Draft<'_>) -> Reply {
@@ -272,8 +268,6 @@ pub struct SetReplicationFactor {
 }
 
 impl MetadataCommand for SetReplicationFactor {
-    const FIRST_LEVEL: u16 = ELASTIC_LEVEL;
-
     fn check(&self) -> Result<(), InvalidCommand> {
         check_replication_factor(self.factor)
     }
@@ -364,7 +358,7 @@ mod tests {
              namespace beta on=2  => namespace 2 on shard 2
              sibling 2          => shard 4 created
              sibling 0          => refused: shard 0 is not a data shard of this cluster
-             replace 1 1000 node=3  => shard 1 epoch 2 takes in 1008
+             change 1 epoch=1 add=3 => shard 1 epoch 2 adds 1008
              sibling 1          => refused: shard 1 has a membership change in progress");
     }
 

@@ -100,7 +100,7 @@ mod tests {
              link 1 proof         => refused: trust bundle 1 does not exist or needs no link
              link 2 proof         => refused: trust bundle 2 does not exist or needs no link
              register c store=z   => node 4 created
-             replace 0 3 node=4   => shard 0 epoch 2 takes in 1000
+             change 0 epoch=1 add=4 remove=3 => shard 0 epoch 2 adds 1000
              link 2 proof         => link of bundle 2
              link 2 other         => link of bundle 2, nothing changed
              get bundle-link/2    => proof

@@ -14,7 +14,6 @@ use ledger_types::{Digest, OwnerEpoch, ShardId, VaultRef};
 
 use crate::draft::Draft;
 use crate::entity::closing_key;
-use crate::feature_level::ELASTIC_LEVEL;
 use crate::metadata_command::{InvalidCommand, MetadataCommand, Reply, check_range, read_list};
 use crate::result::{PlanError, SystemFault, SystemRejection, SystemResult, increment, reject_if};
 use crate::shards::{nodes_of, settled_shard};
@@ -215,8 +214,6 @@ pub struct BeginVaultMove {
 }
 
 impl MetadataCommand for BeginVaultMove {
-    const FIRST_LEVEL: u16 = ELASTIC_LEVEL;
-
     fn check(&self) -> Result<(), InvalidCommand> {
         check_vaults(&self.vaults)
     }
@@ -311,8 +308,6 @@ pub struct DecideVaultMove {
 }
 
 impl MetadataCommand for DecideVaultMove {
-    const FIRST_LEVEL: u16 = ELASTIC_LEVEL;
-
     fn check(&self) -> Result<(), InvalidCommand> {
         let tips = self.released.as_ref().map_or(1, Vec::len) as u64;
         check_range("released vaults", tips, 1..=VAULTS_PER_MOVE_MAX as u64)
@@ -407,8 +402,6 @@ pub struct EndVaultMove {
 }
 
 impl MetadataCommand for EndVaultMove {
-    const FIRST_LEVEL: u16 = ELASTIC_LEVEL;
-
     ledger_proof::fields!(source, id);
 
     fn plan(&self, draft: &mut Draft<'_>) -> Reply {
@@ -453,8 +446,7 @@ pub(crate) mod tests {
              get vault/1/2           => vault 1/2 on 1 epoch 1 Active
              delete-vault 1/2        => refused: vault 1/2 is moving to another shard
              delete-namespace 1      => refused: vault 1/0 is moving to another shard
-             replace 1 1000 node=2   => refused: shard 1 has an ownership transfer in progress
-             replace 3 1002 node=2   => refused: shard 3 has an ownership transfer in progress
+             change 1 epoch=1 add=2  => refused: shard 1 has an ownership transfer in progress
              change 3 epoch=1 add=2  => refused: shard 3 has an ownership transfer in progress
              close 3                 => refused: shard 3 has an ownership transfer in progress
              decide 1 id=1           => stays on 1

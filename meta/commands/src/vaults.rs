@@ -314,7 +314,6 @@ mod tests {
     fn new_vaults_are_spread_over_less_loaded_half_of_shards() {
         let mut script = Script::new(
             "found a              => founded
-             raise 3 1            => level 3
              shards 6 factor=1    => 6 shards, new: 1 2 3 4 5 6
              namespace acme       => namespace 1 on shard 2",
         );

@@ -43,7 +43,7 @@ use ledger_types::{OwnerEpoch, ShardId, VaultRef};
 
 use crate::command::{CommandContext, CommandKind, PreparedCommand};
 use crate::effects::{CommittedEntries, MembershipUpdate};
-use crate::entry::{EntryData, EntryKind, LogEntry, Rules};
+use crate::entry::{EntryData, EntryKind, LogEntry, TimeTrust};
 use crate::rows::{ShardRow, shard_row_key};
 use crate::view::{Family, RowWrite, StateView};
 use block::BlockBuilder;
@@ -235,7 +235,7 @@ struct PlannedEntry {
     index: u64,
     term: u64,
     time_ns: u64,
-    rules: Rules,
+    time_trust: TimeTrust,
     parts: BTreeMap<VaultRef, Vec<PlannedCommand>>,
     /// The shard's members from this entry on, if it changes them.
     members: Option<MembershipUpdate>,
@@ -254,7 +254,7 @@ struct Part {
     shard: ShardId,
     /// The entry's log position and timestamp.
     position: EntryPosition,
-    rules: Rules,
+    time_trust: TimeTrust,
     /// The entry was already applied. Only vaults that missed it apply it, and results are discarded.
     is_replay: bool,
     commands: Vec<PlannedCommand>,
@@ -295,11 +295,11 @@ fn distribute_commands(
                 let (applied, found) = (row.applied_index, entry.index);
                 return Err(ApplyFault::Gap { shard, applied, found });
             }
-            let PlannedEntry { index, term, time_ns, rules, parts, members } = entry;
+            let PlannedEntry { index, term, time_ns, time_trust, parts, members } = entry;
             let position = EntryPosition { shard: shard.0, term, index, timestamp_ns: time_ns };
             for (vault, commands) in parts {
                 let work = work.entry(vault).or_insert_with(|| VaultWork::new(vault));
-                work.parts.push(Part { ordinal, shard, position, rules, is_replay, commands });
+                work.parts.push(Part { ordinal, shard, position, time_trust, is_replay, commands });
             }
             if !is_replay {
                 (row.applied_index, row.applied_term) = (index, term);
@@ -327,8 +327,9 @@ fn run_vault(
         rows_max: config.session_rows_max,
     };
     let VaultWork { batch, parts, output, replies } = work;
-    for Part { ordinal, shard, position, rules, is_replay, commands } in std::mem::take(parts) {
-        PartRun { shard, position, rules, limits, view }.part(batch, commands, output)?;
+    for Part { ordinal, shard, position, time_trust, is_replay, commands } in std::mem::take(parts)
+    {
+        PartRun { shard, position, time_trust, limits, view }.part(batch, commands, output)?;
         let responses = output.replies.drain(..).map(|reply| (ordinal, reply));
         replies.extend(responses.filter(|_| !is_replay));
     }
@@ -378,7 +379,7 @@ fn plan(
         index,
         term,
         time_ns: 0,
-        rules: Rules::default(),
+        time_trust: TimeTrust::default(),
         parts: BTreeMap::new(),
         members,
     };
@@ -409,8 +410,8 @@ fn plan(
             command: prepared,
         });
     }
-    let (time_ns, rules) = (data.time_ns, Rules::of(&data));
-    Ok(PlannedEntry { index, term, time_ns, rules, parts, members: None })
+    let (time_ns, time_trust) = (data.time_ns, TimeTrust::of(&data));
+    Ok(PlannedEntry { index, term, time_ns, time_trust, parts, members: None })
 }
 
 /// Loads all registered rows of the batch, with one multi-get per column family.
@@ -474,7 +475,7 @@ struct PartRun<'a> {
     shard: ShardId,
     /// The entry's log position and timestamp.
     position: EntryPosition,
-    rules: Rules,
+    time_trust: TimeTrust,
     limits: SessionLimits,
     view: &'a dyn StateView,
 }
@@ -523,7 +524,7 @@ impl PartRun<'_> {
                 Some(result) => result,
                 None => command.command.apply(&mut CommandContext {
                     entry: self.position,
-                    rules: self.rules,
+                    time_trust: self.time_trust,
                     position,
                     owner_epoch,
                     batch,

@@ -40,7 +40,7 @@ use crate::apply::block::BlockBuilder;
 use crate::apply::output::{ApplyFault, ApplyOutput};
 use crate::apply::session_eviction::SessionLimits;
 use crate::apply::vault_batch::VaultBatch;
-use crate::entry::{Command, EntryData, Rules};
+use crate::entry::{Command, EntryData, FEATURE_LEVEL_MIN, TimeTrust};
 use crate::rows::{OwnedRow, OwnedState};
 use crate::view::StateView;
 
@@ -57,7 +57,7 @@ pub(crate) trait ReplicatedCommand: Sized {
 
     /// The lowest feature level at which the command may be proposed. A new kind uses the level introduced with it, at
     /// which builds that lack the kind stop.
-    const FIRST_LEVEL: u16 = 1;
+    const FIRST_LEVEL: u16 = FEATURE_LEVEL_MIN;
 
     /// The decoded form of the command, held between decoding and apply.
     type Prepared;
@@ -78,7 +78,7 @@ pub(crate) trait ReplicatedCommand: Sized {
     }
 
     /// Decodes the body of a committed command, and registers the rows that it will read with the vault's batch, which
-    /// loads those of all commands at once.
+    /// loads those of all commands in one batch.
     fn prepare(body: &[u8], batch: &mut VaultBatch) -> Result<Self::Prepared, DecodeError>;
 
     /// Returns the result if the shard's ownership table decides it, in which case nothing may change. Most commands
@@ -153,7 +153,7 @@ impl Scope {
 pub(crate) struct CommandContext<'a> {
     /// The entry's log position and timestamp.
     pub entry: EntryPosition,
-    pub rules: Rules,
+    pub time_trust: TimeTrust,
     /// The command's index in the entry.
     pub position: u32,
     /// Owner epoch under which the command was proposed.
@@ -172,8 +172,8 @@ pub(crate) struct CommandContext<'a> {
 impl CommandContext<'_> {
     /// The vault, and the block that the entry adds to it.
     pub(crate) fn block(&mut self) -> (&mut VaultBatch, &mut BlockBuilder) {
-        let (batch, entry, rules) = (&mut *self.batch, self.entry, self.rules);
-        let block = self.block.get_or_insert_with(|| BlockBuilder::new(batch, entry, rules));
+        let (batch, entry, time_trust) = (&mut *self.batch, self.entry, self.time_trust);
+        let block = self.block.get_or_insert_with(|| BlockBuilder::new(batch, entry, time_trust));
         (batch, block)
     }
 }
@@ -294,13 +294,14 @@ command_table! {
 const TIME_NS_MAX: u64 = i64::MAX as u64;
 
 /// Fails if entry data could not be applied: it does not decode completely, or was proposed under a feature level
-/// above `known_level`, the highest that this node supports. Empty data is a new leader's first entry.
+/// that this node does not support; `known_level` is the highest that it does. Empty data is a new leader's first
+/// entry.
 pub fn check_entry_data(data: &[u8], known_level: u16) -> Result<(), DecodeError> {
     if data.is_empty() {
         return Ok(());
     }
     let entry = EntryData::decode(data)?;
-    if !(1..=known_level).contains(&entry.feature_level) {
+    if !(FEATURE_LEVEL_MIN..=known_level).contains(&entry.feature_level) {
         let (field, value) = ("feature level", entry.feature_level.into());
         return Err(DecodeError::UnknownValue { field, value });
     }

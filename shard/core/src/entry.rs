@@ -1,18 +1,15 @@
 //! Raft log encoding: entries, command envelopes and feature levels.
 //!
-//! This module also defines every difference in how entries of different feature levels are applied. Command bodies are
-//! opaque here; each command's module decodes its own.
+//! Command bodies are opaque here; each command's module decodes its own.
 //!
 //! Entry data: `0x01 ‖ flags u8 ‖ feature level u8 ‖ proposer replica ID u64 ‖ time u64 (Unix ns) ‖ command count u32 ‖
 //! commands`. Command: `kind u8 ‖ namespace u64 ‖ vault u64 ‖ owner epoch u64 ‖ length u32 ‖ body`. All integers
 //! big-endian.
 //!
 //! An entry's checksum is the CRC-32 of `shard u64 ‖ index u64 ‖ term u64 ‖ kind u8 ‖ data`. It is stored beside the
-//! entry's data, not in it, so that builds without checksums can ignore it.
+//! entry's data, not in it, because raft also creates entries: a leader's first one, and configuration changes.
 
-pub use ledger_meta_commands::feature_level::{
-    ELASTIC_LEVEL, FEATURE_LEVEL, FEATURE_LEVEL_MIN, TIME_LEVEL,
-};
+pub use ledger_meta_commands::feature_level::{FEATURE_LEVEL, FEATURE_LEVEL_MIN};
 use ledger_proof::BlockHeader;
 use ledger_proof::encoding::{DecodeError, Reader};
 use ledger_types::{OwnerEpoch, ReplicaId, ShardId, VaultRef};
@@ -21,7 +18,7 @@ use ledger_types::{OwnerEpoch, ReplicaId, ShardId, VaultRef};
 const ENTRY_VERSION: u8 = 1;
 /// Flag: no majority of clocks agreed on the entry's time.
 const FLAG_TIME_NOT_AGREED: u16 = 0x0100;
-/// Flag: the entry's time is an unconfirmed estimate. Supported from [`ELASTIC_LEVEL`] on.
+/// Flag: the entry's time is an unconfirmed estimate.
 const FLAG_TIME_GUESSED: u16 = 0x0200;
 const _: () = assert!(
     FEATURE_LEVEL_MIN <= FEATURE_LEVEL && FEATURE_LEVEL < FLAG_TIME_NOT_AGREED,
@@ -45,7 +42,8 @@ pub struct LogEntry {
     pub kind: EntryKind,
     /// Entry payload; empty for a new leader's first entry.
     pub data: Vec<u8>,
-    /// The checksum that its leader computed over its data and position; `None` if the leader's build had no checksums.
+    /// The checksum that its leader computed over its data and position. Every entry in a log or a message has one;
+    /// `None` only for an entry that is built and applied in memory.
     pub checksum: Option<u32>,
 }
 
@@ -178,17 +176,15 @@ impl EntryBuilder {
             (1..FLAG_TIME_NOT_AGREED).contains(&level),
             "the feature level must fit in one byte"
         );
-        // Builds that only know earlier levels do not know the flag either.
-        let has_flag = level >= TIME_LEVEL && !is_time_agreed;
-        let flag = if has_flag { FLAG_TIME_NOT_AGREED } else { 0 };
+        let flag = if is_time_agreed { 0 } else { FLAG_TIME_NOT_AGREED };
         self.data[1..3].copy_from_slice(&(level | flag).to_be_bytes());
         self
     }
 
-    /// Sets whether the entry's time is an estimate: see [`EntryData::is_time_guess`]. Call this after setting the
-    /// feature level, because lower levels do not support the flag.
+    /// Sets whether the entry's time is an estimate: see [`EntryData::is_time_guess`]. Call this after
+    /// [`EntryBuilder::under`], which resets the flags.
     pub fn guessed(mut self, is_time_guess: bool) -> EntryBuilder {
-        if is_time_guess && u16::from(self.data[2]) >= ELASTIC_LEVEL {
+        if is_time_guess {
             self.data[1] |= FLAG_TIME_GUESSED.to_be_bytes()[0];
         }
         self
@@ -239,10 +235,8 @@ impl<'a> EntryData<'a> {
         let level_and_flags = reader.u16("feature level")?;
         // An unknown flag makes the feature level unknown too.
         let is_time_agreed = level_and_flags & FLAG_TIME_NOT_AGREED == 0;
-        let knows_guesses = u16::from(level_and_flags.to_be_bytes()[1]) >= ELASTIC_LEVEL;
-        let is_time_guess = knows_guesses && level_and_flags & FLAG_TIME_GUESSED != 0;
-        let guess = if is_time_guess { FLAG_TIME_GUESSED } else { 0 };
-        let feature_level = level_and_flags & !(FLAG_TIME_NOT_AGREED | guess);
+        let is_time_guess = level_and_flags & FLAG_TIME_GUESSED != 0;
+        let feature_level = level_and_flags & !(FLAG_TIME_NOT_AGREED | FLAG_TIME_GUESSED);
         let proposer = ReplicaId(reader.u64("proposer")?);
         let time_ns = reader.u64("entry time")?;
         let count = reader.u32("command count")?;
@@ -260,42 +254,32 @@ impl<'a> EntryData<'a> {
     }
 }
 
-/// The rules for applying an entry, which depend on its feature level and on whether its time can be trusted. They are
-/// derived from the entry alone, so that the same log gives the same result on every build that supports it.
+/// How far an entry's time can be trusted, which decides how it moves a vault's time. Derived from the entry alone, so
+/// that all replicas agree.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Rules {
-    /// Idempotency keys age by the capped time between blocks, not by the last block's timestamp alone.
-    pub ages_by_blocks: bool,
-    /// Deleting an expired entity is reported as expired instead of not found.
-    pub reports_expired: bool,
-    /// The time of a vault that ran ahead is corrected.
-    corrects_time: bool,
-    /// The entry's time is an estimate, so it does not advance vault time.
-    stands_still: bool,
+pub(crate) struct TimeTrust {
+    /// A quorum of clocks agreed on the time, so it corrects a vault whose time ran ahead.
+    is_agreed: bool,
+    /// The time is an estimate, so it does not advance vault time.
+    is_guess: bool,
 }
 
-impl Rules {
-    pub(crate) fn of(entry: &EntryData<'_>) -> Rules {
-        let is_new = entry.feature_level >= TIME_LEVEL;
-        Rules {
-            ages_by_blocks: is_new,
-            reports_expired: is_new,
-            corrects_time: is_new && entry.is_time_agreed,
-            stands_still: entry.is_time_guess,
-        }
+impl TimeTrust {
+    pub(crate) fn of(entry: &EntryData<'_>) -> TimeTrust {
+        TimeTrust { is_agreed: entry.is_time_agreed, is_guess: entry.is_time_guess }
     }
 
     /// Returns the time of a vault's next block, given its last block's time and the entry's. Leaders' clocks differ
     /// slightly, so block time is held rather than going backward. A difference of a minute or more means that an
     /// earlier clock was wrong, and is corrected if a majority agrees on the entry's time.
     pub(crate) fn block_time_ns(self, entry_ns: u64, last_ns: u64) -> u64 {
-        if self.stands_still { last_ns } else { self.end_time_ns(entry_ns, last_ns) }
+        if self.is_guess { last_ns } else { self.end_time_ns(entry_ns, last_ns) }
     }
 
     /// Returns the time from which a deleted vault's retention period counts. An estimated time is used too, because
     /// the vault's last block may be so old that its data would be purged immediately.
     pub(crate) fn end_time_ns(self, entry_ns: u64, last_ns: u64) -> u64 {
-        if self.corrects_time && BlockHeader::is_ahead(last_ns, entry_ns) {
+        if self.is_agreed && BlockHeader::is_ahead(last_ns, entry_ns) {
             entry_ns
         } else {
             entry_ns.max(last_ns)
@@ -326,7 +310,7 @@ mod tests {
             checksum: None,
         };
         let shard = ShardId(3);
-        assert_eq!(entry.verify(shard), Ok(()), "an entry of an earlier build");
+        assert_eq!(entry.verify(shard), Ok(()), "not sealed yet");
         let sealed = entry.sealed(shard);
         assert_eq!((sealed.checksum, sealed.verify(shard)), (Some(0xe9ee_3bff), Ok(())));
         let mut others = vec![
@@ -368,21 +352,15 @@ mod tests {
         longer.push(0);
         assert!(EntryData::decode(&longer).is_err());
         assert!(decoded.is_time_agreed);
-        for (level, is_time_agreed) in [(1, true), (FEATURE_LEVEL, false), (FEATURE_LEVEL, true)] {
-            let entry = EntryBuilder::new(ReplicaId(9), 5).under(level, is_time_agreed).finish();
-            let entry = EntryData::decode(&entry).expect("just encoded");
-            assert_eq!((entry.feature_level, entry.is_time_agreed), (level, is_time_agreed));
-        }
-        let first = EntryBuilder::new(ReplicaId(9), 5).under(1, false).guessed(true).finish();
-        assert_eq!(first[1..3], [0, 1], "earlier builds stop at anything else");
-        for (level, is_known) in [(TIME_LEVEL, false), (ELASTIC_LEVEL, true)] {
-            let entry = EntryBuilder::new(ReplicaId(9), 5).under(level, false).guessed(true);
-            let mut entry = entry.finish();
+        for (is_agreed, is_guess) in [(true, false), (false, false), (false, true)] {
+            let entry = EntryBuilder::new(ReplicaId(9), 5).under(FEATURE_LEVEL + 1, is_agreed);
+            let mut entry = entry.guessed(is_guess).finish();
             let read = EntryData::decode(&entry).expect("just encoded");
-            assert_eq!((read.feature_level, read.is_time_guess), (level, is_known));
-            entry[1] |= 2;
+            assert_eq!(read.feature_level, FEATURE_LEVEL + 1);
+            assert_eq!((read.is_time_agreed, read.is_time_guess), (is_agreed, is_guess));
+            entry[1] |= 4;
             let read = EntryData::decode(&entry).expect("the level is checked later");
-            assert_eq!(read.feature_level == level, is_known, "an unknown flag, or the same one");
+            assert!(read.feature_level > u8::MAX.into(), "an unknown flag is an unknown level");
         }
         let mut newer = data;
         newer[0] = 2;

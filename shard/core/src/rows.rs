@@ -33,7 +33,7 @@ pub use tree::{
     RetiredPage, TreeRow, retired_page_key, retired_page_range, split_tree_key, tree_anchor_key,
     tree_anchor_range, tree_page_key,
 };
-pub(crate) use vaults::{MEMBERS_MAX, read_retention_blocks, stored_vault_row};
+pub(crate) use vaults::{MEMBERS_MAX, stored_vault_row};
 pub use vaults::{
     OwnedRow, OwnedState, ShardRow, VaultRow, VaultStatus, owned_row_key, owned_rows_range,
     shard_row_key, shard_rows_range, split_owned_row_key, split_shard_row_key, split_vault_row_key,

@@ -28,6 +28,7 @@ fn entry(index: u64, term: u64) -> LogEntry {
         data: index.to_be_bytes().to_vec(),
         checksum: None,
     }
+    .sealed(SHARD)
 }
 
 fn put(store: &Store, family: Family, key: Vec<u8>, value: Option<Vec<u8>>) {

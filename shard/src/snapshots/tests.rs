@@ -127,7 +127,7 @@ impl Node {
     /// Also writes the entry to the log, for tests that restart from it.
     fn log_and_apply(&self, shard: ShardId, entry: &LogEntry) {
         let (family, key) = (Family::Raft, raft_entry_key(shard, entry.index));
-        let value = Some(encode_raft_entry(entry));
+        let value = Some(encode_raft_entry(&entry.clone().sealed(shard)));
         self.store.write(&[RowWrite { family, key, value }]).unwrap();
         self.apply(shard, std::slice::from_ref(entry));
     }

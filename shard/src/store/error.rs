@@ -1,4 +1,4 @@
-//! Store error types.
+//! Store error types, and the only classification of RocksDB errors.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,6 +17,11 @@ pub enum OpenError {
         "the data directory has format version {found}, but this binary supports only up to {supported}"
     )]
     NewerFormat { found: u32, supported: u32 },
+    #[error(
+        "the data directory has format version {found}, but this binary requires {supported}; \
+         create a snapshot with the build that wrote it, and restore it into a new cluster"
+    )]
+    OlderFormat { found: u32, supported: u32 },
     #[error("the data directory belongs to cluster {found}, not to {expected}")]
     OtherCluster { found: ClusterId, expected: ClusterId },
     #[error("the identity file and the database in {} do not match: {detail}", directory.display())]
@@ -26,12 +31,6 @@ pub enum OpenError {
     KeyMissing { directory: PathBuf },
     #[error("the {what} is corrupt: {}", path.display())]
     Corrupt { what: &'static str, path: PathBuf },
-    /// Without these rows the node cannot keep its identity.
-    #[error(
-        "node-local rows are corrupt in {}: if other nodes have its replicas, restart with an empty data directory",
-        directory.display()
-    )]
-    OwnRows { directory: PathBuf, source: StoreError },
     #[error("failed to {doing} {}: {source}", path.display())]
     File { doing: &'static str, path: PathBuf, source: io::Error },
     /// The database failed.
@@ -51,13 +50,50 @@ impl OpenError {
 pub struct StoreError {
     /// The failed operation.
     pub doing: &'static str,
-    /// RocksDB's message.
+    /// Whether the stored data is at fault.
+    pub kind: StoreErrorKind,
+    /// RocksDB's message, for people only.
     pub detail: String,
+}
+
+/// Whether a database error is caused by the stored data.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum StoreErrorKind {
+    /// Stored bytes fail their checksum or cannot be decoded.
+    Corruption,
+    /// Any other error, such as file descriptor exhaustion or an I/O error. The data may be intact, so this never
+    /// causes a replica to be rebuilt or a store to be replaced.
+    Transient,
+}
+
+impl StoreError {
+    /// Converts a RocksDB error. Unknown errors count as transient.
+    pub(super) fn classify(doing: &'static str, error: rocksdb::Error) -> StoreError {
+        let kind = match error.kind() {
+            rocksdb::ErrorKind::Corruption => StoreErrorKind::Corruption,
+            _ => StoreErrorKind::Transient,
+        };
+        StoreError { doing, kind, detail: error.into_string() }
+    }
+
+    /// An error for a row that was read but cannot be decoded.
+    pub(crate) fn malformed_row(doing: &'static str, detail: String) -> StoreError {
+        StoreError { doing, kind: StoreErrorKind::Corruption, detail }
+    }
+
+    /// True for [`StoreErrorKind::Transient`].
+    pub fn is_transient(&self) -> bool {
+        self.kind == StoreErrorKind::Transient
+    }
 }
 
 impl From<StoreError> for ReadFault {
     fn from(error: StoreError) -> ReadFault {
-        ReadFault::Io(error.to_string())
+        match error.kind {
+            // The store has logged RocksDB's message, and keeps it in its corruption marker.
+            StoreErrorKind::Corruption => ReadFault::Corrupt { what: "corrupt database block" },
+            StoreErrorKind::Transient => ReadFault::Io(error.to_string()),
+        }
     }
 }
 
@@ -70,9 +106,4 @@ pub enum JoinError {
     /// The database failed.
     #[error(transparent)]
     Store(#[from] StoreError),
-}
-
-/// Converts a RocksDB error.
-pub(crate) fn engine(doing: &'static str, error: rocksdb::Error) -> StoreError {
-    StoreError { doing, detail: error.into_string() }
 }

@@ -15,8 +15,8 @@ use rustix::io::Errno;
 
 use super::error::OpenError;
 
-/// The data directory format version that this binary writes, and the highest that it can read.
-pub const FORMAT_VERSION: u32 = 1;
+/// The data directory format version that this binary reads and writes.
+pub const FORMAT_VERSION: u32 = 2;
 
 const LOCK_FILE: &str = "ledger.lock";
 pub(super) const IDENTITY_FILE: &str = "ledger.identity";
@@ -73,10 +73,13 @@ pub(super) fn write(directory: &Path, store: StoreId) -> Result<(), OpenError> {
     write_new(directory, IDENTITY_FILE, text.as_bytes(), 0o600)
 }
 
-/// Rejects the format of a newer build.
+/// Rejects any format other than this build's.
 pub(super) fn check_format(found: u32) -> Result<(), OpenError> {
     if found > FORMAT_VERSION {
         return Err(OpenError::NewerFormat { found, supported: FORMAT_VERSION });
+    }
+    if found < FORMAT_VERSION {
+        return Err(OpenError::OlderFormat { found, supported: FORMAT_VERSION });
     }
     Ok(())
 }

@@ -8,7 +8,7 @@ use rocksdb::Options;
 use tempfile::TempDir;
 
 use super::*;
-use crate::tests::corruption::corruption;
+use crate::tests::corruption::flip_first_blocks;
 
 const HERE: ClusterId = ClusterId([7; 16]);
 const ELSEWHERE: ClusterId = ClusterId([8; 16]);
@@ -96,14 +96,17 @@ fn store_joins_one_cluster_permanently() {
 }
 
 #[test]
-fn open_rejects_newer_format() {
+fn open_rejects_other_formats() {
     let directory = TempDir::new().unwrap();
     let id = open(&directory).unwrap().id();
     let file = directory.path().join("ledger.identity");
     let written = fs::read(&file).unwrap();
-    fs::write(&file, format!("ledger-store 2 {id}\n")).unwrap();
+    fs::write(&file, format!("ledger-store 1 {id}\n")).unwrap();
+    let older = open(&directory).unwrap_err();
+    assert!(matches!(older, OpenError::OlderFormat { found: 1, supported: 2 }), "{older}");
+    fs::write(&file, format!("ledger-store 3 {id}\n")).unwrap();
     let is_newer = |error: OpenError| match error {
-        OpenError::NewerFormat { found, supported } => assert_eq!((found, supported), (2, 1)),
+        OpenError::NewerFormat { found, supported } => assert_eq!((found, supported), (3, 2)),
         other => panic!("{other}"),
     };
     is_newer(open(&directory).unwrap_err());
@@ -111,13 +114,13 @@ fn open_rejects_newer_format() {
     {
         let db = raw(&directory);
         let meta = db.cf_handle("meta").unwrap();
-        db.put_cf(meta, ROW_FORMAT, 2u32.to_be_bytes()).unwrap();
+        db.put_cf(meta, ROW_FORMAT, 3u32.to_be_bytes()).unwrap();
     }
     is_newer(open(&directory).unwrap_err());
     {
         let mut db = raw(&directory);
         let meta = db.cf_handle("meta").unwrap();
-        db.put_cf(meta, ROW_FORMAT, 1u32.to_be_bytes()).unwrap();
+        db.put_cf(meta, ROW_FORMAT, 2u32.to_be_bytes()).unwrap();
         db.create_cf("invented", &Options::default()).unwrap();
     }
     is_newer(open(&directory).unwrap_err());
@@ -142,7 +145,7 @@ fn open_rejects_mismatched_or_corrupt_files() {
     fs::copy(other.path().join("ledger.identity"), path("ledger.identity")).unwrap();
     let error = open(&directory).unwrap_err();
     assert!(matches!(error, OpenError::Mismatch { .. }), "{error}");
-    for corrupt in [&identity[..identity.len() - 1], b"", b"ledger-store 1 xyz\n", b"\xff\n"] {
+    for corrupt in [&identity[..identity.len() - 1], b"", b"ledger-store 2 xyz\n", b"\xff\n"] {
         fs::write(path("ledger.identity"), corrupt).unwrap();
         let error = open(&directory).unwrap_err();
         assert!(matches!(error, OpenError::Corrupt { .. }), "{error}");
@@ -161,17 +164,17 @@ fn open_rejects_mismatched_or_corrupt_files() {
 }
 
 #[test]
-fn open_reports_corrupt_node_local_rows_with_advice() {
+fn open_rejects_corrupt_node_local_rows() {
     let directory = TempDir::new().unwrap();
     let store = open(&directory).unwrap();
     let value: Vec<u8> = (0..=255).collect();
     store.put_meta(b"node/test", &value).unwrap();
     store.flush(&[Family::Meta]).unwrap();
     drop(store);
-    corruption(directory.path(), Family::Meta);
+    flip_first_blocks(directory.path(), Family::Meta);
     let error = open(&directory).unwrap_err();
-    assert!(matches!(error, OpenError::OwnRows { .. }), "{error}");
-    assert!(error.to_string().contains("restart with an empty data directory"), "{error}");
+    assert!(matches!(&error, OpenError::Store(error) if !error.is_transient()), "{error}");
+    assert!(Store::find_corrupt(directory.path()).unwrap().is_some());
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! `RaiseFeatureLevel`: raises the cluster's feature level after an upgrade.
 //!
-//! The command is proposed only if every node supports the new level. Builds without this method cannot decode the
-//! command, and their replicas would stop.
+//! The command is proposed only if every node supports the new level, because the replicas of any other node would stop
+//! at the first entry of that level.
 
 use std::sync::Arc;
 

@@ -312,7 +312,7 @@ async fn next_revision(
 ) -> Result<Option<Revision>, Box<dyn Error + Send + Sync>> {
     let (mut changes, mut is_full, mut bytes) = (Vec::new(), false, 0);
     while let Some(delta) = deltas.message().await? {
-        if delta.checksum.is_some_and(|reported| reported != delta_checksum(&delta)) {
+        if delta.checksum != Some(delta_checksum(&delta)) {
             return Err("metadata delta checksum mismatch".into());
         }
         is_full |= delta.full;

@@ -172,15 +172,13 @@ impl Generator<'_, '_> {
 
     fn replica_command(&mut self) -> SystemCommand {
         let ((shard, epoch, old), node) = (self.replica(), self.node_id());
-        match self.choices.below(8) {
+        match self.choices.below(6) {
             0..=2 => {
                 let add = self.choices.flag().then_some(node).into_iter().collect();
                 let remove = self.choices.flag().then_some(old).into_iter().collect();
                 SystemCommand::ChangeReplicas(ChangeReplicas { shard, epoch, add, remove })
             }
             3 | 4 => SystemCommand::FinishChange(FinishChange { shard, epoch }),
-            5 => SystemCommand::ReplaceReplica(ReplaceReplica { shard, old, node }),
-            6 => SystemCommand::FinishReplacement(FinishReplacement { shard, old, epoch }),
             _ => {
                 let replicas = vec![(shard, old)];
                 SystemCommand::RemoveTombstones(RemoveTombstones { node, replicas })

@@ -44,10 +44,10 @@ fn change_rejects_invalid_requests() {
     let mut script = five(
         "change 9 epoch=1 add=4              => refused: shard 9 is not a shard of this cluster
          change 1 epoch=2 add=4              => refused: shard 1 is at epoch 1
-         change 1 epoch=1 add=9              => refused: node 9 does not exist
-         change 1 epoch=1 add=3              => refused: shard 1 already has a replica on node 3
-         change 1 epoch=1 add=4,4            => refused: shard 1 already has a replica on node 4
-         change 1 epoch=1 add=3 remove=1002  => refused: shard 1 already has a replica on node 3
+         change 1 epoch=1 add=9              => refused: node ID 9 does not exist
+         change 1 epoch=1 add=3              => refused: shard 1 already has a replica on node ID 3
+         change 1 epoch=1 add=4,4            => refused: shard 1 already has a replica on node ID 4
+         change 1 epoch=1 add=3 remove=1002  => refused: shard 1 already has a replica on node ID 3
          change 1 epoch=1 remove=3           => refused: shard 1 has no replica 3
          change 1 epoch=1 remove=1000,1001,1002 => refused: shard 1 would have 0 voters; it needs 1
          finish 9 epoch=1                    => refused: shard 9 is not a shard of this cluster
@@ -56,9 +56,9 @@ fn change_rejects_invalid_requests() {
          get sequence/incarnation            => next 1003",
     );
     script.set_node_state(NodeId(4), NodeState::Draining);
-    script.run("change 1 epoch=1 add=4 => refused: node 4 is draining or removed and cannot receive replicas");
+    script.run("change 1 epoch=1 add=4 => refused: node ID 4 is draining or removed and cannot receive replicas");
     script.set_node_state(NodeId(4), NodeState::Removed);
-    script.run("change 1 epoch=1 add=4 => refused: node 4 is draining or removed and cannot receive replicas");
+    script.run("change 1 epoch=1 add=4 => refused: node ID 4 is draining or removed and cannot receive replicas");
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn change_in_progress_can_only_abandon_added_replicas() {
          change 1 epoch=2 remove=1001            => refused: shard 1 has a membership change in progress
          change 1 epoch=2 remove=1002            => refused: shard 1 has a membership change in progress
          change 1 epoch=2 add=5 remove=1003,1001 => refused: shard 1 has a membership change in progress
-         change 1 epoch=2 add=4 remove=1003      => refused: shard 1 already has a replica on node 4
+         change 1 epoch=2 add=4 remove=1003      => refused: shard 1 already has a replica on node ID 4
          change 1 epoch=2 add=5 remove=1003      => shard 1 epoch 3 adds 1004
          get shard/1                             => shard 1 epoch 3: 1000@1(old,new) 1001@2(old,new) 1002@3(old) 1003@4(learner,added) 1004@5(new,learner,added)
          keys tombstone/                         =>
@@ -141,8 +141,7 @@ fn change_respects_replica_limit() {
     }
     script.put("shard/1", &shard);
     script.run(
-        "change 1 epoch=1 add=4 remove=1000 => refused: shard 1 already has the maximum number of replicas
-         replace 1 1002 node=4              => refused: shard 1 already has the maximum number of replicas",
+        "change 1 epoch=1 add=4 remove=1000 => refused: shard 1 already has the maximum number of replicas",
     );
 }
 
@@ -178,61 +177,18 @@ const WIPED: &str = "found a b c         => founded
                      register c store=z  => node 4 created";
 
 #[test]
-fn replacement_takes_two_commands() {
+fn change_replaces_replica_of_wiped_node() {
     let mut script = Script::new(WIPED);
     script.run(
-        "replace 1 1002 node=4  => shard 1 epoch 2 takes in 1006
-         get shard/1            => shard 1 epoch 2: 1000@1(old,new) 1001@2(old,new) 1002@3(old) 1006@4(new,learner,added)
-         get shard/2            => shard 2 epoch 1: 1003@1 1004@2 1005@3
-         get sequence/incarnation => next 1007
-         finish 1 1002 epoch=2  => shard 1 epoch 3 is settled
-         get shard/1            => shard 1 epoch 3: 1000@1 1001@2 1006@4(new,added)
-         get tombstone/1/1002   => 1002 of shard 1 was on node 3
-         finish 1 1002 epoch=2  => shard 1 epoch 3 is settled, nothing changed
-         replace 1 1006 node=3  => refused: node 3 is draining or removed and cannot receive replicas
-         replace 2 1005 node=4  => shard 2 epoch 2 takes in 1007
-         keys bundle            => bundle/1",
-    );
-}
-
-#[test]
-fn replacement_rejects_invalid_requests() {
-    let mut script = Script::new(WIPED);
-    script.run(
-        "replace 9 1002 node=4  => refused: shard 9 is not a shard of this cluster
-         replace 1 1005 node=4  => refused: shard 1 has no replica 1005
-         replace 1 1002 node=9  => refused: node 9 does not exist
-         replace 1 1002 node=3  => refused: node 3 is draining or removed and cannot receive replicas
-         replace 1 1002 node=2  => refused: shard 1 already has a replica on node 2
-         finish 9 1002 epoch=1  => refused: shard 9 is not a shard of this cluster
-         finish 1 1002 epoch=1  => refused: replica 1002 of shard 1 is not being removed
-         finish 1 7 epoch=1     => refused: shard 1 has no replica 7
-         replace 1 1002 node=4  => shard 1 epoch 2 takes in 1006
-         register d store=d     => node 5 created
-         replace 1 1001 node=5  => refused: shard 1 has a membership change in progress
-         replace 1 1006 node=5  => refused: shard 1 has a membership change in progress
-         finish 1 1001 epoch=2  => refused: replica 1001 of shard 1 is not being removed
-         finish 1 1006 epoch=2  => refused: replica 1006 of shard 1 is not being removed
-         get sequence/incarnation => next 1007",
-    );
-    script.set_node_state(NodeId(5), NodeState::Draining);
-    script.run("replace 2 1005 node=5  => refused: node 5 is draining or removed and cannot receive replicas");
-}
-
-#[test]
-fn replacement_can_replace_joining_replica_of_wiped_node() {
-    let mut script = Script::new(WIPED);
-    script.run(
-        "replace 1 1002 node=4  => shard 1 epoch 2 takes in 1006
-         register c store=y     => node 5 created
-         get node/4             => node 4 c c:1 Removed
-         replace 1 1006 node=5  => shard 1 epoch 3 takes in 1007
-         get shard/1            => shard 1 epoch 3: 1000@1(old,new) 1001@2(old,new) 1002@3(old) 1007@5(new,learner,added)
-         get tombstone/1/1006   => 1006 of shard 1 was on node 4
-         finish 1 1002 epoch=2  => refused: shard 1 is at epoch 3
-         finish 1 1002 epoch=3  => shard 1 epoch 4 is settled
-         get shard/1            => shard 1 epoch 4: 1000@1 1001@2 1007@5(new,added)
-         keys tombstone/        => tombstone/1/1002 tombstone/1/1006",
+        "change 1 epoch=1 add=4 remove=1002 => shard 1 epoch 2 adds 1006
+         register c store=y                 => node 5 created
+         get node/4                         => node 4 c c:1 Removed
+         change 1 epoch=2 add=5 remove=1006 => shard 1 epoch 3 adds 1007
+         finish 1 epoch=3                   => shard 1 epoch 4 is settled
+         get shard/1                        => shard 1 epoch 4: 1000@1 1001@2 1007@5(new,added)
+         get shard/2                        => shard 2 epoch 1: 1003@1 1004@2 1005@3
+         keys tombstone/                    => tombstone/1/1002 tombstone/1/1006
+         keys bundle                        => bundle/1",
     );
 }
 
@@ -240,13 +196,13 @@ fn replacement_can_replace_joining_replica_of_wiped_node() {
 fn replacement_of_system_voter_creates_next_bundle() {
     let mut script = Script::new(WIPED);
     script.run(
-        "replace 0 3 node=4  => shard 0 epoch 2 takes in 1006
-         get bundle/2        => bundle 2: a@1 b@2 c@4
-         finish 0 3 epoch=2  => shard 0 epoch 3 is settled
-         keys bundle/        => bundle/1 bundle/2
-         register c store=y  => node 5 created
-         replace 0 1006 node=5 => shard 0 epoch 4 takes in 1007
-         get bundle/3        => bundle 3: a@1 b@2 c@5",
+        "change 0 epoch=1 add=4 remove=3    => shard 0 epoch 2 adds 1006
+         get bundle/2                       => bundle 2: a@1 b@2 c@4
+         finish 0 epoch=2                   => shard 0 epoch 3 is settled
+         keys bundle/                       => bundle/1 bundle/2
+         register c store=y                 => node 5 created
+         change 0 epoch=3 add=5 remove=1006 => shard 0 epoch 4 adds 1007
+         get bundle/3                       => bundle 3: a@1 b@2 c@5",
     );
     let (first, second) = (bundle(&script, 1), bundle(&script, 2));
     assert!(!first.is_lowered_by(&second), "the new bundle does not weaken trust");
@@ -261,12 +217,12 @@ fn replacement_of_system_voter_creates_next_bundle() {
 
 #[test]
 fn bundle_omits_removed_nodes_and_duplicate_names() {
-    run("found a b c          => founded
-         register c store=z   => node 4 created
-         register d store=d   => node 5 created
-         replace 0 2 node=4   => shard 0 epoch 2 takes in 1000
-         get bundle/2         => bundle 2: a@1 c@4
-         finish 0 2 epoch=2   => shard 0 epoch 3 is settled
-         replace 0 3 node=5   => shard 0 epoch 4 takes in 1001
-         get bundle/3         => bundle 3: a@1 c@4 d@5");
+    run("found a b c                     => founded
+         register c store=z              => node 4 created
+         register d store=d              => node 5 created
+         change 0 epoch=1 add=4 remove=2 => shard 0 epoch 2 adds 1000
+         get bundle/2                    => bundle 2: a@1 c@4
+         finish 0 epoch=2                => shard 0 epoch 3 is settled
+         change 0 epoch=3 add=5 remove=3 => shard 0 epoch 4 adds 1001
+         get bundle/3                    => bundle 3: a@1 c@4 d@5");
 }

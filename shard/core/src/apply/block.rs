@@ -10,10 +10,10 @@ use ledger_types::{Digest, Operation, Outcome};
 
 use super::operations::{self, ConditionFailure, Moment};
 use super::output::{ApplyOutput, NewBlock};
-use super::session_eviction::{SessionLimits, SessionTime, evict_keys};
+use super::session_eviction::{SessionLimits, evict_keys};
 use super::slots::{Slots, Target};
 use super::vault_batch::VaultBatch;
-use crate::entry::Rules;
+use crate::entry::TimeTrust;
 use crate::rows::encode_body;
 use crate::stored::StoredState;
 use crate::view::StateView;
@@ -27,7 +27,6 @@ pub(crate) struct BlockBuilder {
     /// The entry that produces the block; its time is the block's.
     position: EntryPosition,
     entry_time_ns: u64,
-    rules: Rules,
     transactions: Vec<Vec<u8>>,
     leaves: Vec<Digest>,
     soonest_expiry: Option<u64>,
@@ -36,15 +35,18 @@ pub(crate) struct BlockBuilder {
 
 impl BlockBuilder {
     /// Starts the block after the vault's tip.
-    pub(crate) fn new(batch: &VaultBatch, entry: EntryPosition, rules: Rules) -> BlockBuilder {
+    pub(crate) fn new(
+        batch: &VaultBatch,
+        entry: EntryPosition,
+        time_trust: TimeTrust,
+    ) -> BlockBuilder {
         let row = batch.row();
-        let timestamp_ns = rules.block_time_ns(entry.timestamp_ns, row.block_time_ns);
+        let timestamp_ns = time_trust.block_time_ns(entry.timestamp_ns, row.block_time_ns);
         BlockBuilder {
             height: row.log_size,
             position: EntryPosition { timestamp_ns, ..entry },
             // Only an estimated entry time can exceed the block time, and verifiers would reject it.
             entry_time_ns: entry.timestamp_ns.min(timestamp_ns),
-            rules,
             transactions: Vec::new(),
             leaves: Vec::new(),
             soonest_expiry: None,
@@ -53,13 +55,12 @@ impl BlockBuilder {
     }
 
     /// Starts the block that a restored header describes. The header must be that of the block after the vault's tip.
-    pub(crate) fn restored(header: &BlockHeader, rules: Rules) -> BlockBuilder {
+    pub(crate) fn restored(header: &BlockHeader) -> BlockBuilder {
         let BlockHeader { shard, term, index, timestamp_ns, .. } = *header;
         BlockBuilder {
             height: header.height,
             position: EntryPosition { shard, term, index, timestamp_ns },
             entry_time_ns: timestamp_ns,
-            rules,
             transactions: Vec::new(),
             leaves: Vec::new(),
             soonest_expiry: None,
@@ -101,8 +102,7 @@ impl BlockBuilder {
     ) -> Result<Vec<AppliedOperation>, ConditionFailure> {
         let tx_index = self.next_index();
         let now_s = self.position.timestamp_ns / SECOND_NS;
-        let reports_expired = self.rules.reports_expired;
-        let moment = Moment { height: self.height, tx_index, now_s, reports_expired };
+        let moment = Moment { height: self.height, tx_index, now_s };
         operations::execute(slots, operations, targets, moment)
     }
 
@@ -186,11 +186,7 @@ impl BlockBuilder {
             timestamp_ns: header.timestamp_ns,
             soonest_expiry: self.soonest_expiry,
         });
-        let time = match self.rules.ages_by_blocks {
-            true => SessionTime::Passed(passed_ns),
-            false => SessionTime::Block(header.timestamp_ns),
-        };
-        evict_keys(batch, limits, time, view)
+        evict_keys(batch, limits, passed_ns, view)
     }
 
     /// Updates records, history rows and the state tree to the state after the block.

@@ -44,8 +44,6 @@ pub(crate) struct Moment {
     pub tx_index: u32,
     /// The block's time in whole Unix seconds, which decides what has expired.
     pub now_s: u64,
-    /// Whether the outcome of a delete reports that the entity had expired.
-    pub reports_expired: bool,
 }
 
 /// Executes the operations of a transaction in order. The first failed condition rolls back all of them.
@@ -141,11 +139,7 @@ fn delete(slots: &mut Slots, target: Target, moment: Moment) -> Outcome {
     let Some(live) = slots.live(target.slot) else { return Outcome::NotFound };
     let is_expired = live.is_expired(moment.now_s);
     remove(slots, target, moment);
-    match (is_expired, moment.reports_expired) {
-        (false, _) => Outcome::Deleted,
-        (true, true) => Outcome::Expired,
-        (true, false) => Outcome::NotFound,
-    }
+    if is_expired { Outcome::Expired } else { Outcome::Deleted }
 }
 
 /// Removes a row only if it is the one that the proposer saw, and has expired.

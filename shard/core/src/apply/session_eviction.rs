@@ -24,15 +24,6 @@ pub(crate) struct SessionLimits {
     pub rows_max: u64,
 }
 
-/// How the age of keys is measured after a block was sealed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum SessionTime {
-    /// By the block's time alone, Unix nanoseconds: the rule for entries of the first feature level.
-    Block(u64),
-    /// By the capped time since the floor; the value is the nanoseconds since the previous block.
-    Passed(u64),
-}
-
 impl SessionLimits {
     /// The time between two blocks, capped.
     fn counted_ns(self, passed_ns: u64) -> u64 {
@@ -40,15 +31,16 @@ impl SessionLimits {
     }
 }
 
-/// Evicts the idempotency keys of old blocks after a block was sealed.
+/// Evicts the idempotency keys of old blocks after a block was sealed, `passed_ns` after the previous one.
 pub(super) fn evict_keys(
     batch: &mut VaultBatch,
     limits: SessionLimits,
-    time: SessionTime,
+    passed_ns: u64,
     view: &dyn StateView,
 ) -> Result<(), ReadFault> {
-    if let SessionTime::Passed(passed_ns) = time {
-        advance_session_age(batch, limits, passed_ns, view)?;
+    let row = &mut batch.state_mut().row;
+    if row.session_floor_height < row.height {
+        row.session_age_ns = row.session_age_ns.saturating_add(limits.counted_ns(passed_ns));
     }
     let mut aged_blocks = 0..AGED_BLOCKS_PER_BLOCK;
     loop {
@@ -66,12 +58,7 @@ pub(super) fn evict_keys(
             });
         }
         if state.row.session_rows <= limits.rows_max {
-            let is_aged = match time {
-                SessionTime::Passed(_) => state.row.session_age_ns >= limits.retention_ns,
-                SessionTime::Block(now_ns) => {
-                    floor_time_ns(batch, view)?.saturating_add(limits.retention_ns) <= now_ns
-                }
-            };
+            let is_aged = state.row.session_age_ns >= limits.retention_ns;
             if !is_aged || aged_blocks.next().is_none() {
                 return Ok(());
             }
@@ -83,30 +70,6 @@ pub(super) fn evict_keys(
         })?;
         raise_session_floor(batch, limits, view)?;
     }
-}
-
-/// Adds the capped time since the last block to the age of the block at the floor.
-fn advance_session_age(
-    batch: &mut VaultBatch,
-    limits: SessionLimits,
-    passed_ns: u64,
-    view: &dyn StateView,
-) -> Result<(), ReadFault> {
-    let row = &batch.state_mut().row;
-    let blocks = row.height.saturating_sub(row.session_floor_height);
-    let (age_ns, last_ns) = (row.session_age_ns, row.block_time_ns.saturating_sub(passed_ns));
-    let age_ns = match (age_ns, blocks) {
-        (_, 0) => return Ok(()),
-        // Rows from before the first feature level that stores an age: start from the capped time that has passed.
-        (0, 2..) => {
-            let most_ns = limits.counted_ns(u64::MAX).saturating_mul(blocks.saturating_sub(1));
-            last_ns.saturating_sub(floor_time_ns(batch, view)?).min(most_ns)
-        }
-        (age_ns, _) => age_ns,
-    };
-    let age_ns = age_ns.saturating_add(limits.counted_ns(passed_ns));
-    batch.state_mut().row.session_age_ns = age_ns;
-    Ok(())
 }
 
 /// Raises the floor by a block and subtracts the capped time between the two blocks from the age.

@@ -150,7 +150,7 @@ mod tests {
 
     fn entry(index: u64, term: u64) -> RowWrite {
         let (kind, data, checksum) = (EntryKind::Normal, Vec::new(), None);
-        let entry = LogEntry { index, term, kind, data, checksum };
+        let entry = LogEntry { index, term, kind, data, checksum }.sealed(SHARD);
         put(raft_entry_key(SHARD, index), encode_raft_entry(&entry))
     }
 

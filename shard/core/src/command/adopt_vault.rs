@@ -13,12 +13,10 @@ use ledger_proof::ReadFault;
 use ledger_proof::encoding::{DecodeError, Reader, Writer};
 use ledger_types::{OwnerEpoch, ShardId};
 
-use super::init_vault::read_log_epoch;
 use super::result::CommandResult;
 use super::{CommandContext, ReplicatedCommand, Scope};
 use crate::apply::output::ApplyFault;
 use crate::apply::vault_batch::VaultBatch;
-use crate::entry::ELASTIC_LEVEL;
 use crate::quorum_recovery::closed_row;
 use crate::rows::{OwnedRow, OwnedState, VaultRow};
 
@@ -65,7 +63,11 @@ impl AdoptVault {
         let field = "adopt vault version";
         let (mut version, mut log_epoch) = (reader.u8(field)?, 0);
         if version == VERSION_CLOSED {
-            log_epoch = read_log_epoch(&mut reader)?;
+            log_epoch = reader.u64("log epoch")?;
+            if log_epoch == 0 {
+                let rule = "must not be written as 0";
+                return Err(DecodeError::Invalid { field: "log epoch", rule });
+            }
             version = reader.u8(field)?;
         }
         let released = match version {
@@ -106,7 +108,6 @@ impl AdoptVault {
 
 impl ReplicatedCommand for AdoptVault {
     const SCOPE: Scope = Scope { deleted: true, changes_owner: true, ..Scope::DATA };
-    const FIRST_LEVEL: u16 = ELASTIC_LEVEL;
     type Prepared = AdoptVault;
 
     fn prepare(body: &[u8], _: &mut VaultBatch) -> Result<AdoptVault, DecodeError> {

@@ -17,7 +17,6 @@ use super::{CommandContext, ReplicatedCommand, Scope};
 use crate::apply::block::BlockBuilder;
 use crate::apply::output::ApplyFault;
 use crate::apply::vault_batch::VaultBatch;
-use crate::entry::ELASTIC_LEVEL;
 use crate::rows::VaultStatus;
 
 const VERSION: u8 = 1;
@@ -67,7 +66,6 @@ impl FinishRestore {
 
 impl ReplicatedCommand for FinishRestore {
     const SCOPE: Scope = Scope::DATA;
-    const FIRST_LEVEL: u16 = ELASTIC_LEVEL;
     type Prepared = FinishRestore;
 
     fn prepare(body: &[u8], batch: &mut VaultBatch) -> Result<FinishRestore, DecodeError> {
@@ -82,8 +80,9 @@ impl ReplicatedCommand for FinishRestore {
         context: &mut CommandContext<'_>,
     ) -> Result<CommandResult, ApplyFault> {
         let own_id = own_tx_id(context);
-        let CommandContext { entry, rules, batch, block: pending, output, view, limits, .. } =
-            context;
+        let CommandContext {
+            entry, time_trust, batch, block: pending, output, view, limits, ..
+        } = context;
         let FinishRestore { height, block_hash, checkpoint_hash, who, why } = command;
         let row = batch.row();
         let (log_epoch, is_restoring) = (row.log_epoch, row.status.is_closed());
@@ -106,7 +105,7 @@ impl ReplicatedCommand for FinishRestore {
         **pending = None;
         let (from_height, from_hash, old_note) = (height, block_hash, checkpoint_hash);
         let recovery = Recovery { who, why, log_epoch, from_height, from_hash, old_note };
-        let mut block = BlockBuilder::new(batch, *entry, *rules);
+        let mut block = BlockBuilder::new(batch, *entry, *time_trust);
         block.mark_recovery();
         record_recovery(&recovery, &block, batch);
         block.push(&Transaction {

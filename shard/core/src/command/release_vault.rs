@@ -13,7 +13,6 @@ use super::result::CommandResult;
 use super::{CommandContext, ReplicatedCommand, Scope, body_without_fields};
 use crate::apply::output::ApplyFault;
 use crate::apply::vault_batch::VaultBatch;
-use crate::entry::ELASTIC_LEVEL;
 use crate::rows::{OwnedRow, OwnedState};
 
 /// Command that releases a vault for an ownership transfer.
@@ -29,7 +28,6 @@ fn released_after(owner_epoch: OwnerEpoch) -> OwnedRow {
 
 impl ReplicatedCommand for ReleaseVault {
     const SCOPE: Scope = Scope { deleted: true, changes_owner: true, ..Scope::DATA };
-    const FIRST_LEVEL: u16 = ELASTIC_LEVEL;
     type Prepared = ReleaseVault;
 
     fn prepare(body: &[u8], _: &mut VaultBatch) -> Result<ReleaseVault, DecodeError> {

@@ -21,7 +21,6 @@ use crate::apply::genesis::born;
 use crate::apply::output::ApplyFault;
 use crate::apply::slots::{LiveRow, Target};
 use crate::apply::vault_batch::VaultBatch;
-use crate::entry::ELASTIC_LEVEL;
 use crate::rows::{ClientRow, SessionsRow, VaultStatus, owned_row_key};
 
 const VERSION: u8 = 1;
@@ -72,7 +71,6 @@ impl RestoreBlocks {
 
 impl ReplicatedCommand for RestoreBlocks {
     const SCOPE: Scope = Scope { missing: true, ..Scope::DATA };
-    const FIRST_LEVEL: u16 = ELASTIC_LEVEL;
     type Prepared = RestoreBlocks;
 
     fn adds_data(&self) -> bool {
@@ -162,7 +160,7 @@ fn add(
     saved: SavedBlock,
     context: &mut CommandContext<'_>,
 ) -> Result<Result<(), RestoreRejection>, ApplyFault> {
-    let CommandContext { batch, output, view, rules, limits, .. } = context;
+    let CommandContext { batch, output, view, limits, .. } = context;
     let (header, row) = (saved.header, batch.row());
     let (height, next) = (header.height, row.log_size);
     if height < next {
@@ -185,7 +183,7 @@ fn add(
     if let Some(rule) = broken_rule(&saved, &tip, log_epoch, batch)? {
         return Ok(Err(RestoreRejection::InvalidBlock { height, rule }));
     }
-    let mut block = BlockBuilder::restored(&header, *rules);
+    let mut block = BlockBuilder::restored(&header);
     for transaction in saved.transactions {
         if !execute(transaction, &mut block, batch) {
             break;
@@ -220,7 +218,8 @@ fn execute(mut transaction: Transaction, block: &mut BlockBuilder, batch: &mut V
         return false;
     };
     for (applied, recorded) in executed.iter_mut().zip(recorded) {
-        // Earlier releases recorded the deletion of an expired entity as not found.
+        // Backups from development builds record the deletion of an expired entity as not found. Outcomes are hashed
+        // into the block, so the recorded one must be reproduced.
         if let AppliedOperation::State { operation: Operation::DeleteEntity { .. }, outcome } =
             applied
             && (*outcome, recorded) == (Outcome::Expired, Outcome::NotFound)

@@ -33,10 +33,7 @@ impl ReplicatedCommand for SealVault {
         let entry_ns = context.entry.timestamp_ns;
         let row = &mut context.batch.state_mut().row;
         row.status = VaultStatus::Deleted;
-        row.deleted_at_ns = match context.rules.ages_by_blocks {
-            true => context.rules.end_time_ns(entry_ns, row.block_time_ns),
-            false => entry_ns,
-        };
+        row.deleted_at_ns = context.time_trust.end_time_ns(entry_ns, row.block_time_ns);
         Ok(CommandResult::VaultDeleted)
     }
 }

@@ -11,7 +11,6 @@ use super::result::CommandResult;
 use super::{CommandContext, ReplicatedCommand, Scope};
 use crate::apply::output::ApplyFault;
 use crate::apply::vault_batch::VaultBatch;
-use crate::entry::ELASTIC_LEVEL;
 
 /// Command that changes a vault's block retention.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -40,7 +39,6 @@ impl SetRetention {
 
 impl ReplicatedCommand for SetRetention {
     const SCOPE: Scope = Scope::DATA;
-    const FIRST_LEVEL: u16 = ELASTIC_LEVEL;
     type Prepared = SetRetention;
 
     fn prepare(body: &[u8], _: &mut VaultBatch) -> Result<SetRetention, DecodeError> {

@@ -107,13 +107,14 @@ fn command_and_entry_encodings_match_golden_vectors() {
         Command { kind: kind as u8, vault, owner_epoch, body }.encode()
     };
     let plain = write(Dedup::None).encode();
-    let create = InitVault::default().encode();
+    let create = InitVault { retention_blocks: 0x0708, log_epoch: 9 }.encode();
     let retention = SetRetention { retention_blocks: 0x0708 };
     let tip = ReleasedTip { height: 0x0a0b, block_hash: Digest([8; 32]) };
     let adopt = |released| AdoptVault { released, log_epoch: 0 }.encode();
-    let mut entry = EntryBuilder::new(ReplicaId(0x0607), 0x0809).under(1, true);
+    let mut entry = EntryBuilder::new(ReplicaId(0x0607), 0x0809);
     entry.push(&envelope(CommandKind::Write, &plain));
     entry.push(&envelope(CommandKind::InitVault, &create));
+    let empty = |is_agreed| EntryBuilder::new(ReplicaId(1), 2).under(FEATURE_LEVEL, is_agreed);
     let finish = FinishRestore {
         height: 1,
         block_hash: Digest([2; 32]),
@@ -137,9 +138,9 @@ fn command_and_entry_encodings_match_golden_vectors() {
             ("adopt_vault", envelope(CommandKind::AdoptVault, &adopt(Some(tip)))),
             ("adopt_vault_back", envelope(CommandKind::AdoptVault, &adopt(None))),
             ("entry", entry.finish()),
-            ("entry_empty", EntryBuilder::new(ReplicaId(1), 2).under(1, true).finish()),
-            ("entry_of_time", EntryBuilder::new(ReplicaId(1), 2).under(2, true).finish()),
-            ("entry_not_agreed", EntryBuilder::new(ReplicaId(1), 2).under(2, false).finish()),
+            ("entry_empty", empty(true).finish()),
+            ("entry_not_agreed", empty(false).finish()),
+            ("entry_guessed", empty(false).guessed(true).finish()),
         ],
     );
 }
@@ -175,5 +176,20 @@ fn entry_check_rejects_truncated_and_invalid_data() {
         entry(CommandKind::System as u8, &[99], 1),
     ] {
         assert!(check(&bad).is_err(), "{bad:?}");
+    }
+}
+
+#[test]
+fn command_is_too_new_below_its_first_level() {
+    let system = SystemCommand::CloseShard(ledger_meta_commands::CloseShard { shard: ShardId(1) });
+    let bodies = [
+        (CommandKind::Write, write(Dedup::None).encode()),
+        (CommandKind::System, system.encode().unwrap()),
+    ];
+    for (kind, body) in bodies {
+        let (vault, owner_epoch) = (VaultRef::SYSTEM, OwnerEpoch(1));
+        let command = Command { kind: kind as u8, vault, owner_epoch, body: &body }.encode();
+        assert!(is_too_new(&command, FEATURE_LEVEL_MIN - 1), "{kind:?}");
+        assert!(!is_too_new(&command, FEATURE_LEVEL_MIN), "{kind:?}");
     }
 }

@@ -10,12 +10,9 @@ use super::{QueryError, vault_row};
 use crate::rows::{VaultRow, VaultStatus, latest_key, prefix_end, split_latest};
 use crate::view::{Family, StateView, try_scan};
 
-/// True if a vault was deleted at least `retention_ns` before `now_ns`, so that its data may be purged. False if the
-/// deletion time is unknown.
+/// True if a vault was deleted at least `retention_ns` before `now_ns`, so that its data may be purged.
 pub fn is_purge_due(row: &VaultRow, retention_ns: u64, now_ns: u64) -> bool {
-    row.status == VaultStatus::Deleted
-        && row.deleted_at_ns > 0
-        && now_ns.saturating_sub(row.deleted_at_ns) >= retention_ns
+    row.status == VaultStatus::Deleted && now_ns.saturating_sub(row.deleted_at_ns) >= retention_ns
 }
 
 /// Result of a scan of a vault's entities.

@@ -5,7 +5,7 @@
 //! change to make.
 //!
 //! Context: `count u16 ‖ (replica_id u64 ‖ node u64)… ‖ epoch u64`, the members that the change adds and the epoch that it
-//! follows. Earlier builds wrote no epoch.
+//! follows.
 
 use std::collections::BTreeMap;
 
@@ -64,7 +64,7 @@ impl RaftReplica {
 
     /// True if a message is accepted although its sender is not in this replica's table: the members may have changed
     /// while this one was away, and it learns that from an unknown leader, or after a vote for an unknown candidate. In
-    /// Raft such requests are valid whatever the receiver's configuration says (Ongaro 2014, section 4.1); responses
+    /// Raft such requests are valid regardless of the receiver's configuration (Ongaro 2014, section 4.1); responses
     /// are accepted only from members. A request of an earlier term is accepted too: only the response tells its sender
     /// this replica's term, and without it neither could be elected if both are needed.
     ///
@@ -275,7 +275,8 @@ impl RaftReplica {
 pub(super) fn is_change(data: &[u8]) -> bool {
     let Ok(change) = ConfChangeV2::decode(data) else { return false };
     let mut kinds = change.changes.iter().map(|one| one.change_type);
-    // Several changes at once make a joint configuration, which is left by a separate entry and never automatically.
+    // Several simultaneous changes form a joint configuration, which is left by a separate entry and never
+    // automatically.
     let is_explicit = change.transition == ConfChangeTransition::Explicit as i32;
     let is_simple =
         change.transition == ConfChangeTransition::Auto as i32 && change.changes.len() <= 1;
@@ -328,7 +329,7 @@ fn decode_context(context: &[u8]) -> Result<(Vec<Replica>, u64), DecodeError> {
         let replica_id = ReplicaId(reader.u64("added replica ID")?);
         Ok(Replica { replica_id, node: NodeId(reader.u64("added node")?) })
     })?;
-    let epoch = if reader.remaining() == 0 { 0 } else { reader.u64("members epoch")? };
+    let epoch = reader.u64("members epoch")?;
     reader.finish()?;
     Ok((added, epoch))
 }

@@ -108,8 +108,7 @@ pub(super) fn from_raft_entry(shard: ShardId, mut entry: eraftpb::Entry) -> LogE
     LogEntry { index: entry.index, term: entry.term, kind, data: entry.data, checksum }
 }
 
-/// Adds a checksum to an entry without one: raft creates a leader's first entry itself, and older builds wrote entries
-/// without checksums.
+/// Adds a checksum to an entry without one: raft creates a leader's first entry itself.
 pub(super) fn seal(shard: ShardId, entry: &mut eraftpb::Entry) {
     if entry.context.is_empty() {
         entry.context =

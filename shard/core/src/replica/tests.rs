@@ -3,7 +3,7 @@
 use raft::eraftpb::{self, ConfChangeV2, Message, MessageType};
 use raft_prost::Message as _;
 
-use super::storage::to_raft_snapshot;
+use super::storage::{seal, to_raft_snapshot};
 use super::*;
 use crate::effects::{CommittedEntries, MemberChange, Replica, ReplicaBoot, Role};
 use crate::entry::{EntryKind, LogEntry};
@@ -22,7 +22,7 @@ pub(super) fn replica() -> RaftReplica {
     RaftReplica::new(boot, &CoreConfig::default())
 }
 
-/// Steps this message, sent in term 6, and returns the effects.
+/// Steps this message, sent in term 6, and returns the effects. Entries without a checksum get a valid one.
 pub(super) fn report(
     replica: &mut RaftReplica,
     from: u64,
@@ -35,6 +35,8 @@ pub(super) fn report(
     message.to = 1;
     message.term = 6;
     change(&mut message);
+    let is_known = |entry: &&mut eraftpb::Entry| (0..=2).contains(&entry.entry_type);
+    message.entries.iter_mut().filter(is_known).for_each(|entry| seal(ShardId(1), entry));
     let mut effects = Effects::default();
     // Replicas 2 and 3 live on the nodes with their numbers; unknown peers send from node 2.
     let node = NodeId(if from == 3 { 3 } else { 2 });

@@ -134,7 +134,7 @@ impl RaftReplica {
     }
 
     /// False for a leader's message if this replica knows another leader in that term: Raft would switch to the last
-    /// sender. Only its leader may ask a replica to campaign at once.
+    /// sender. Only its leader may make a replica campaign immediately.
     fn may_lead_us(&self, kind: MessageType, message: &Message) -> bool {
         let raft = &self.raw.raft;
         let follows = (message.term, message.from) == (raft.term, raft.leader_id);
@@ -203,11 +203,9 @@ fn check_entry(
     known_level: u16,
 ) -> Result<(), DecodeError> {
     let kind = kind_of(entry);
-    if !entry.context.is_empty() {
-        let reported = checksum_of(entry).ok_or(CHECKSUM_DIFFERS)?;
-        if entry_checksum(shard, entry.index, entry.term, kind, &entry.data) != reported {
-            return Err(CHECKSUM_DIFFERS);
-        }
+    let checksum = entry_checksum(shard, entry.index, entry.term, kind, &entry.data);
+    if checksum_of(entry) != Some(checksum) {
+        return Err(CHECKSUM_DIFFERS);
     }
     let field = "configuration change";
     match kind {

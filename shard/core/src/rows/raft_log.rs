@@ -10,8 +10,6 @@ use crate::raft_state::HardState;
 
 /// Version of every row.
 const ROW_VERSION: u8 = 1;
-/// Version of entry rows with a checksum.
-const ROW_VERSION_CHECKED: u8 = 2;
 const KIND_HARD_STATE: u8 = 0;
 const KIND_LOCAL: u8 = 1;
 const KIND_ENTRY: u8 = 2;
@@ -119,16 +117,15 @@ pub fn decode_hard_state(value: &[u8]) -> Result<HardState, DecodeError> {
     Ok(state)
 }
 
-/// Value of an entry's row; the index is in the key. `version u8 ‖ term u64 ‖ kind u8 ‖ checksum u32 ‖ data`; an entry
-/// without a checksum has the format of older builds.
+/// Value of an entry's row; the index is in the key. `version u8 ‖ term u64 ‖ kind u8 ‖ checksum u32 ‖ data`. Panics if
+/// the entry is not [sealed](LogEntry::sealed).
 pub fn encode_raft_entry(entry: &LogEntry) -> Vec<u8> {
+    let checksum = entry.checksum.expect("entries are sealed before they are logged");
     let mut out = Vec::with_capacity(14 + entry.data.len());
-    out.push(if entry.checksum.is_some() { ROW_VERSION_CHECKED } else { ROW_VERSION });
+    out.push(ROW_VERSION);
     out.extend_from_slice(&entry.term.to_be_bytes());
     out.push(entry.kind as u8);
-    if let Some(checksum) = entry.checksum {
-        out.extend_from_slice(&checksum.to_be_bytes());
-    }
+    out.extend_from_slice(&checksum.to_be_bytes());
     out.extend_from_slice(&entry.data);
     out
 }
@@ -136,14 +133,12 @@ pub fn encode_raft_entry(entry: &LogEntry) -> Vec<u8> {
 /// Reads an entry's row. Fails on an unknown version or kind, or a value that is too short. The checksum is verified
 /// before the entry is applied.
 pub fn decode_raft_entry(index: u64, value: &[u8]) -> Result<LogEntry, DecodeError> {
-    let has_checksum = value.first() == Some(&ROW_VERSION_CHECKED);
-    let version = if has_checksum { ROW_VERSION_CHECKED } else { ROW_VERSION };
-    let mut reader = Reader::versioned(value, version, "raft entry version")?;
+    let mut reader = Reader::versioned(value, ROW_VERSION, "raft entry version")?;
     let term = reader.u64("entry term")?;
     let code = reader.u8("entry kind")?;
     let unknown = DecodeError::UnknownValue { field: "entry kind", value: code.into() };
     let kind = EntryKind::from_code(code).ok_or(unknown)?;
-    let checksum = has_checksum.then(|| reader.u32("entry checksum")).transpose()?;
+    let checksum = Some(reader.u32("entry checksum")?);
     let data = value[value.len() - reader.remaining()..].to_vec();
     Ok(LogEntry { index, term, kind, data, checksum })
 }

@@ -20,7 +20,7 @@ fn shard_row() -> ShardRow {
             learners: vec![4],
             voters_outgoing: vec![5],
             learners_next: vec![6, 7],
-            epoch: 0,
+            epoch: 8,
         },
         replicas: vec![replica(1), replica(2)],
     }
@@ -43,11 +43,11 @@ fn vault_row() -> VaultRow {
         history_floor: 12,
         session_floor_height: 13,
         session_rows: 14,
-        session_age_ns: 0,
+        session_age_ns: 16,
         log_epoch: 15,
         status: VaultStatus::ReadOnly,
         deleted_at_ns: 0,
-        retention_blocks: 0,
+        retention_blocks: 17,
         is_released: false,
     }
 }
@@ -86,6 +86,7 @@ fn entry() -> LogEntry {
         data: b"data".to_vec(),
         checksum: None,
     }
+    .sealed(ShardId(0x0506))
 }
 
 fn hard_state() -> HardState {
@@ -110,32 +111,10 @@ fn values_round_trip_and_reject_corruption() {
     let deleted = VaultRow { status: VaultStatus::Deleted, deleted_at_ns: 0x0102, ..vault_row() };
     strict(deleted.clone(), deleted.encode(), VaultRow::decode);
     strict(deleted.purged(), deleted.purged().encode(), VaultRow::decode);
-    // Vaults that were deleted by older builds have no deletion time.
-    let timeless = VaultRow { deleted_at_ns: 0, ..deleted.clone() };
-    strict(timeless.clone(), timeless.encode(), VaultRow::decode);
-    let retained = VaultRow { retention_blocks: 0x0304, ..vault_row() };
-    strict(retained.clone(), retained.encode(), VaultRow::decode);
-    for row in [vault_row(), deleted.clone(), deleted.purged(), retained.clone()] {
-        let released = VaultRow { is_released: true, ..row };
-        // Its version is the highest one.
-        strict(released.clone(), released.encode(), VaultRow::decode);
-    }
-    let aged = VaultRow { session_age_ns: 0x0506, ..vault_row() };
-    strict(aged.clone(), aged.encode(), VaultRow::decode);
-    let aged = VaultRow { session_age_ns: 0x0506, retention_blocks: 0x0304, ..deleted.clone() };
-    strict(aged.clone(), aged.encode(), VaultRow::decode);
-    strict(aged.purged(), aged.purged().encode(), VaultRow::decode);
-    let both = VaultRow { retention_blocks: 0x0304, ..deleted.clone() };
-    strict(both.clone(), both.encode(), VaultRow::decode);
-    strict(both.purged(), both.purged().encode(), VaultRow::decode);
-    for wrong in [
-        VaultRow { status: VaultStatus::Active, ..deleted.clone() }.encode(),
-        VaultRow { status: VaultStatus::Active, ..both }.encode(),
-        [&[2][..], &timeless.encode()[1..], &[0; 8]].concat(),
-        [&[3][..], &timeless.encode()[1..], &[0; 16]].concat(),
-    ] {
-        assert!(VaultRow::decode(&wrong).is_err());
-    }
+    let released = VaultRow { is_released: true, ..vault_row() };
+    strict(released.clone(), released.encode(), VaultRow::decode);
+    let contradictory = VaultRow { status: VaultStatus::Active, ..deleted };
+    assert!(VaultRow::decode(&contradictory.encode()).is_err());
     strict(owned_row(), owned_row().encode(), OwnedRow::decode);
     strict(session_row(), session_row().encode(), SessionRow::decode);
     strict(client_row(), client_row().encode(), ClientRow::decode);
@@ -147,15 +126,11 @@ fn values_round_trip_and_reject_corruption() {
         decode_body(bytes).map(|all| all.into_iter().map(<[u8]>::to_vec).collect::<Vec<_>>())
     };
     strict(transactions.to_vec(), body, decode);
-    let checked = entry().sealed(ShardId(7));
-    let bytes = encode_raft_entry(&checked);
-    assert_eq!(decode_raft_entry(9, &bytes), Ok(checked));
-    assert!(decode_raft_entry(9, &bytes[..13]).is_err(), "its checksum is cut off");
     let bytes = encode_raft_entry(&entry());
-    assert_eq!(decode_raft_entry(9, &bytes), Ok(entry()), "a row of a build without checksums");
+    assert_eq!(decode_raft_entry(9, &bytes), Ok(entry()));
     let mut wrong_kind = bytes.clone();
     wrong_kind[9] = 77;
-    for corrupt in [&bytes[..9], &wrong_kind, &[2]] {
+    for corrupt in [&bytes[..13], &wrong_kind, &[2]] {
         assert!(decode_raft_entry(9, corrupt).is_err());
     }
 }
@@ -268,12 +243,10 @@ fn row_encodings_match_golden_vectors() {
             ("raft_local", local_state().encode()),
             ("raft_entry_key", raft_entry_key(shard, 9)),
             ("raft_entry", encode_raft_entry(&entry())),
-            ("raft_entry_checked", encode_raft_entry(&entry().sealed(shard))),
             ("group_row_key", shard_row_key(shard)),
             ("group_row", shard_row().encode()),
             ("vault_row_key", vault_row_key(vault)),
             ("vault_row", vault_row().encode()),
-            ("vault_row_aged", VaultRow { session_age_ns: 0x0506, ..vault_row() }.encode()),
             ("vault_row_released", VaultRow { is_released: true, ..vault_row() }.encode()),
             ("vault_row_purged", purged_vault_row().encode()),
             ("owned_row_key", owned_row_key(shard, vault)),
@@ -294,17 +267,4 @@ fn row_encodings_match_golden_vectors() {
             ("client_row", client_row().encode()),
         ],
     );
-}
-
-#[test]
-fn shard_row_encodes_epoch_only_if_nonzero() {
-    let before = shard_row().encode();
-    let mut row = shard_row();
-    row.conf_state.epoch = 7;
-    let bytes = row.encode();
-    assert_eq!(bytes, [&before[..], &7u64.to_be_bytes()].concat());
-    assert_eq!(ShardRow::decode(&bytes).as_ref(), Ok(&row));
-    assert_eq!(ShardRow::decode(&before), Ok(shard_row()), "rows of earlier builds");
-    assert!(ShardRow::decode(&[&before[..], &[0; 8]].concat()).is_err(), "one encoding per row");
-    assert!(ShardRow::decode(&bytes[..bytes.len() - 1]).is_err());
 }

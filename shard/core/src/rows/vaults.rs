@@ -1,7 +1,5 @@
 //! Rows of the `vaults` column family: the local progress of each vault and shard, and each shard's ownership table.
 //!
-//! `shard/src/vault_blocks.rs` looks up every row by its key, so it must know each kind.
-//!
 //! `0x00 ‖ shard u64` -> [`ShardRow`]; `0x01 ‖ vault 16` -> [`VaultRow`];
 //! `0x02 ‖ shard u64 ‖ vault 16` -> [`OwnedRow`].
 
@@ -13,17 +11,8 @@ use super::{Family, prefix_end};
 use crate::raft_state::{ConfState, Replica};
 use crate::view::{QueryError, StateView};
 
-/// Version of every value in the column family, except vault rows with additional fields.
+/// Version of every value in the column family.
 const VERSION: u8 = 1;
-/// Version of a vault row that ends with the deletion time.
-const VERSION_ENDED: u8 = 2;
-/// Version of a vault row that ends with the retention in blocks and the deletion time, or 0.
-const VERSION_RETAINED: u8 = 3;
-/// Version of a vault row that ends with both of these and the age of its idempotency keys.
-const VERSION_AGED: u8 = 4;
-/// Version of a released vault's row. It has the same fields as the previous version, but each may be 0. The number
-/// skips one, so that an off-by-one in the version cannot turn another row into a released one.
-const VERSION_RELEASED: u8 = 6;
 const TAG_SHARD: u8 = 0;
 const TAG_VAULT: u8 = 1;
 const TAG_OWNED: u8 = 2;
@@ -64,9 +53,7 @@ impl ShardRow {
             writer.u64(replica.replica_id.0);
             writer.u64(replica.node.0);
         }
-        if conf.epoch > 0 {
-            writer.u64(conf.epoch);
-        }
+        writer.u64(conf.epoch);
         out
     }
 
@@ -87,21 +74,9 @@ impl ShardRow {
             let replica_id = ReplicaId(reader.u64("replica ID")?);
             Ok(Replica { replica_id, node: NodeId(reader.u64("node")?) })
         })?;
-        conf_state.epoch = read_epoch(&mut reader)?;
+        conf_state.epoch = reader.u64("members epoch")?;
         reader.finish()?;
         Ok(ShardRow { applied_index, applied_term, conf_state, replicas })
-    }
-}
-
-/// Rows of shards whose members never changed, and those of earlier builds, end without an epoch.
-fn read_epoch(reader: &mut Reader<'_>) -> Result<u64, DecodeError> {
-    let field = "members epoch";
-    match reader.remaining() {
-        0 => Ok(0),
-        _ => match reader.u64(field)? {
-            0 => Err(DecodeError::Invalid { field, rule: "must not be written as 0" }),
-            epoch => Ok(epoch),
-        },
     }
 }
 
@@ -181,8 +156,7 @@ pub struct VaultRow {
     pub log_epoch: u64,
     /// Whether the vault accepts reads and writes.
     pub status: VaultStatus,
-    /// When the vault was deleted in the owner's log, Unix nanoseconds. 0 if it is not deleted, or was deleted by a
-    /// build that did not store the time.
+    /// When the vault was deleted in the owner's log, Unix nanoseconds. 0 if it is not deleted.
     pub deleted_at_ns: u64,
     /// How many of the vault's newest blocks stay readable, set at its creation; 0 keeps them all.
     pub retention_blocks: u64,
@@ -241,14 +215,7 @@ impl VaultRow {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(320);
         let mut writer = Writer::new(&mut out);
-        let version = match (self.session_age_ns, self.retention_blocks, self.deleted_at_ns) {
-            _ if self.is_released => VERSION_RELEASED,
-            (0, 0, 0) => VERSION,
-            (0, 0, _) => VERSION_ENDED,
-            (0, ..) => VERSION_RETAINED,
-            _ => VERSION_AGED,
-        };
-        writer.u8(version);
+        writer.u8(VERSION);
         writer.u64(self.owner.0);
         writer.u64(self.owner_epoch.0);
         writer.u64(self.applied_index);
@@ -266,28 +233,18 @@ impl VaultRow {
         writer.u64(self.session_rows);
         writer.u64(self.log_epoch);
         writer.u8(self.status as u8);
-        if version >= VERSION_RETAINED {
-            writer.u64(self.retention_blocks);
-        }
-        if version >= VERSION_ENDED {
-            writer.u64(self.deleted_at_ns);
-        }
-        if version >= VERSION_AGED {
-            writer.u64(self.session_age_ns);
-        }
+        writer.u64(self.retention_blocks);
+        writer.u64(self.deleted_at_ns);
+        writer.u64(self.session_age_ns);
+        writer.u8(self.is_released.into());
         out
     }
 
     /// Decodes the row's value. Fails on an unknown version or status, a deletion time on a vault that is not deleted,
     /// or trailing bytes.
     pub fn decode(value: &[u8]) -> Result<VaultRow, DecodeError> {
-        let mut reader = Reader::new(value);
-        let field = "vault row version";
-        let version = match reader.u8(field)? {
-            known @ (VERSION..=VERSION_AGED | VERSION_RELEASED) => known,
-            value => return Err(DecodeError::UnknownValue { field, value: value.into() }),
-        };
-        let mut row = VaultRow {
+        let mut reader = Reader::versioned(value, VERSION, "vault row version")?;
+        let row = VaultRow {
             owner: ShardId(reader.u64("owner")?),
             owner_epoch: OwnerEpoch(reader.u64("owner epoch")?),
             applied_index: reader.u64("applied index")?,
@@ -303,33 +260,16 @@ impl VaultRow {
             history_floor: reader.u64("history floor")?,
             session_floor_height: reader.u64("session floor")?,
             session_rows: reader.u64("session rows")?,
-            session_age_ns: 0,
             log_epoch: reader.u64("log epoch")?,
             status: status(reader.u8("vault status")?)?,
-            deleted_at_ns: 0,
-            retention_blocks: 0,
-            is_released: version == VERSION_RELEASED,
+            retention_blocks: reader.u64("retention blocks")?,
+            deleted_at_ns: reader.u64("deletion time")?,
+            session_age_ns: reader.u64("age of idempotency keys")?,
+            is_released: reader.flag("released")?,
         };
-        if version == VERSION_RETAINED {
-            row.retention_blocks = read_retention_blocks(&mut reader)?;
-        } else if version > VERSION_RETAINED {
-            row.retention_blocks = reader.u64("retention blocks")?;
-        }
-        if version != VERSION {
-            row.deleted_at_ns = reader.u64("deletion time")?;
-            let is_needed = version == VERSION_ENDED;
-            let is_ended = row.deleted_at_ns > 0;
-            if is_needed && !is_ended || is_ended && !row.status.is_deleted() {
-                let rule = "must be set only for a deleted vault";
-                return Err(DecodeError::Invalid { field: "deletion time", rule });
-            }
-        }
-        if version >= VERSION_AGED {
-            row.session_age_ns = reader.u64("age of idempotency keys")?;
-            if row.session_age_ns == 0 && version == VERSION_AGED {
-                let (field, rule) = ("age of idempotency keys", "must not be written as 0");
-                return Err(DecodeError::Invalid { field, rule });
-            }
+        if row.deleted_at_ns > 0 && !row.status.is_deleted() {
+            let rule = "must be set only for a deleted vault";
+            return Err(DecodeError::Invalid { field: "deletion time", rule });
         }
         reader.finish()?;
         Ok(row)
@@ -349,15 +289,6 @@ pub(crate) fn stored_vault_row(
 /// Reads a locally stored vault's row, even if the vault is purged.
 pub fn stored_row(view: &dyn StateView, vault: VaultRef) -> Result<VaultRow, QueryError> {
     stored_vault_row(view, vault)?.ok_or(QueryError::UnknownVault)
-}
-
-/// An encoded retention: at least one block, since a vault that keeps all has another encoding.
-pub(crate) fn read_retention_blocks(reader: &mut Reader<'_>) -> Result<u64, DecodeError> {
-    let field = "retention blocks";
-    match reader.u64(field)? {
-        0 => Err(DecodeError::Invalid { field, rule: "must not be written as 0" }),
-        blocks => Ok(blocks),
-    }
 }
 
 fn status(code: u8) -> Result<VaultStatus, DecodeError> {

@@ -19,7 +19,7 @@ use crate::command::CommandKind;
 use crate::command::system::BatchEntities;
 use crate::effects::CommittedEntries;
 use crate::entry::Command;
-use crate::entry::Rules;
+use crate::entry::TimeTrust;
 use crate::query::{EntityQuery, PageLimits, block, entities};
 use crate::rows::{ShardRow, latest_key, shard_row_key};
 use crate::view::{Family, MemoryRows, RowWrite};
@@ -150,7 +150,7 @@ fn scan_merges_store_with_batch_changes_in_order() {
         let targets: Vec<_> =
             operations.iter().map(|operation| batch.slots.target(operation)).collect();
         batch.load(rows).unwrap();
-        let block = BlockBuilder::new(&batch, POSITION, Rules::default());
+        let block = BlockBuilder::new(&batch, POSITION, TimeTrust::default());
         block.execute(&mut batch.slots, operations.to_vec(), &targets).unwrap();
         batch
     };

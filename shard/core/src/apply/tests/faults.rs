@@ -159,10 +159,10 @@ fn corrupt_session_state_returns_error_without_panic() {
 }
 
 #[test]
-fn entry_of_feature_level_zero_does_not_enter_a_log() {
+fn entry_below_minimum_feature_level_is_rejected() {
     let mut data = EntryBuilder::new(ReplicaId(1), 0).finish();
     assert_eq!(check_entry_data(&data, FEATURE_LEVEL), Ok(()));
-    data[1..3].fill(0);
+    data[1..3].copy_from_slice(&(crate::entry::FEATURE_LEVEL_MIN - 1).to_be_bytes());
     assert!(check_entry_data(&data, FEATURE_LEVEL).is_err());
 }
 

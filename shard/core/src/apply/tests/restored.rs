@@ -3,7 +3,7 @@
 use ledger_proof::transaction::AppliedOperation;
 use ledger_proof::transaction::{tx_leaf, tx_root};
 use ledger_proof::{Recovery, SavedBlock, Transaction};
-use ledger_types::{Condition, Dedup, Digest, Operation, StateKey};
+use ledger_types::{Condition, Dedup, Digest, Operation, Outcome, StateKey};
 use proptest::prelude::*;
 
 use super::harness::*;
@@ -142,6 +142,26 @@ fn restored_vault_continues_from_end_of_snapshot() {
         reached(chain.len(), false)
     );
     assert_eq!(content(&again), content(&machine), "a recovery is restored as well");
+}
+
+#[test]
+fn restore_reproduces_expired_deletion_recorded_as_not_found() {
+    let mut original = Machine::new();
+    original.commit(&[set_until("a", "1", START_S + 5)]);
+    original.time_ns += 9 * SECOND;
+    original.commit(&[delete("a")]);
+    let mut blocks = saved(&original);
+    let last = blocks.last_mut().unwrap();
+    let AppliedOperation::State { outcome, .. } = &mut last.transactions[0].operations[0] else {
+        panic!("not a recovery")
+    };
+    assert_eq!(std::mem::replace(outcome, Outcome::NotFound), Outcome::Expired);
+    last.header.tx_root = tx_root(&[tx_leaf(&last.transactions[0].encode())]);
+    let block_hash = last.header.block_hash();
+
+    let mut machine = elsewhere(ApplyConfig::default());
+    assert_eq!(restored(&mut machine, restore(&blocks)), reached(blocks.len(), false));
+    assert_eq!(machine.vault_row(vault()).block_hash, block_hash);
 }
 
 #[test]

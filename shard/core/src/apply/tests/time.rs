@@ -1,9 +1,8 @@
 //! A single skewed clock has no lasting effect on a vault once the cluster time is used again.
 
-use ledger_types::{Outcome, ReplicaId};
+use ledger_types::ReplicaId;
 
 use super::harness::*;
-use crate::apply::ApplyConfig;
 use crate::command::CommandKind;
 use crate::command::seal_vault::SealVault;
 use crate::entry::{EntryBuilder, FEATURE_LEVEL, LogEntry};
@@ -12,17 +11,13 @@ use crate::query;
 const HOUR: u64 = 3600 * SECOND;
 const YEAR: u64 = 365 * 24 * HOUR;
 
-/// An entry with one write that must commit, under other rules than the newest.
+/// Applies an entry with one write that must commit, after `change` has modified the entry.
 fn commit_as(machine: &mut Machine, write: Vec<u8>, change: impl FnOnce(&mut LogEntry)) {
     let mut entry = machine.entry(&[write]);
     change(&mut entry);
     let replies = machine.apply_batch(&[entry]).replies;
     let crate::apply::CommandResult::Write(result) = &replies[0].result else { panic!("a write") };
     committed(result.clone());
-}
-
-fn of_first_level(entry: &mut LogEntry) {
-    entry.data[1..3].copy_from_slice(&1_u16.to_be_bytes());
 }
 
 /// Entities that a reader with a correct clock sees.
@@ -93,7 +88,6 @@ fn block_time_does_not_regress_for_small_or_unconfirmed_skew() {
         entry.data[1..3].copy_from_slice(&empty[1..3]);
     };
     assert_eq!(time_after(HOUR / 2, unconfirmed), before);
-    assert_eq!(time_after(HOUR / 2, of_first_level), before, "logs of earlier builds stay as is");
 }
 
 #[test]
@@ -117,46 +111,4 @@ fn estimated_time_does_not_advance_blocks_or_shorten_retention() {
     guessed(&mut entry);
     machine.apply_batch(&[entry]);
     assert_eq!(machine.vault_row(vault()).deleted_at_ns, honest + 24 * HOUR);
-}
-
-#[test]
-fn feature_level_one_entries_keep_their_original_semantics() {
-    let config = ApplyConfig { session_retention_ns: 10 * SECOND, ..ApplyConfig::default() };
-    let mut machine = Machine::with(config);
-    let first = keyed(1, &[set_until("a", "1", START_S + 5)]);
-    commit_as(&mut machine, command(vault(), &first), of_first_level);
-    machine.time_ns += 9 * SECOND;
-    let delete = write(&[delete("a")]);
-    commit_as(&mut machine, command(vault(), &delete), of_first_level);
-    let block = query::block(&machine.rows, vault(), 2).unwrap();
-    let ledger_proof::AppliedOperation::State { outcome, .. } =
-        block.transactions[0].0.operations[0]
-    else {
-        panic!("no recovery")
-    };
-    assert_eq!(outcome, Outcome::NotFound);
-    assert_eq!(machine.vault_row(vault()).session_rows, 1);
-    machine.time_ns += SECOND;
-    let other = write(&[set("b", "1")]);
-    commit_as(&mut machine, command(vault(), &other), of_first_level);
-    let row = machine.vault_row(vault());
-    assert_eq!((row.session_rows, row.session_age_ns), (0, 0), "by time alone");
-}
-
-#[test]
-fn idempotency_key_age_is_derived_for_blocks_without_stored_age() {
-    let config = ApplyConfig { session_retention_ns: 60 * SECOND, ..ApplyConfig::default() };
-    let mut machine = Machine::with(config);
-    commit_as(&mut machine, command(vault(), &keyed(1, &[set("a", "1")])), of_first_level);
-    for _ in 0..30 {
-        machine.time_ns += SECOND;
-        let other = command(vault(), &write(&[set("b", "1")]));
-        commit_as(&mut machine, other, of_first_level);
-    }
-    for second in 31..=60 {
-        assert_eq!(machine.vault_row(vault()).session_rows, 1, "second {second}");
-        machine.time_ns += SECOND;
-        machine.commit(&[set("b", "1")]);
-    }
-    assert_eq!(machine.vault_row(vault()).session_rows, 0);
 }

@@ -103,14 +103,13 @@ fn invalid_changes_are_not_proposed() {
 }
 
 #[test]
-fn changes_of_earlier_builds_have_no_epoch() {
+fn context_round_trips_and_rejects_truncation() {
     let added = Replica { replica_id: ReplicaId(7), node: NodeId(8) };
     let context = encode_context(&[added], 3);
     assert_eq!(decode_context(&context), Ok((vec![added], 3)));
-    assert_eq!(decode_context(&context[..context.len() - 8]), Ok((vec![added], 0)));
     assert_eq!(decode_context(&[]), Ok((Vec::new(), 0)));
     for end in 1..context.len() {
-        assert!(end == context.len() - 8 || decode_context(&context[..end]).is_err(), "{end}");
+        assert!(decode_context(&context[..end]).is_err(), "{end}");
     }
 }
 

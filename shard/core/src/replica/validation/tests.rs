@@ -5,8 +5,9 @@ use raft::eraftpb::{ConfChangeSingle, ConfChangeV2, Entry};
 
 use super::*;
 use crate::command::CommandKind;
+use crate::command::init_vault::InitVault;
 use crate::effects::{CommittedEntries, Effects, Role};
-use crate::entry::{Command, EntryBuilder, LogEntry};
+use crate::entry::{Command, EntryBuilder, FEATURE_LEVEL, LogEntry};
 use crate::peers::Peers;
 use crate::replica::storage::{from_raft_entry, seal};
 use crate::replica::tests::{replica, report, to_first, with_entries};
@@ -23,7 +24,8 @@ fn entry() -> Entry {
     let (vault, owner_epoch) = (VaultRef::new(1, 2), OwnerEpoch(1));
     let mut builder = EntryBuilder::new(ReplicaId(2), 1);
     let kind = CommandKind::InitVault as u8;
-    builder.push(&Command { kind, vault, owner_epoch, body: &[1] }.encode());
+    builder
+        .push(&Command { kind, vault, owner_epoch, body: &InitVault::default().encode() }.encode());
     let mut entry = Entry { index: 6, term: 6, data: builder.finish(), ..Entry::default() };
     seal(SHARD, &mut entry);
     entry
@@ -144,7 +146,7 @@ fn entry_must_be_intact_and_decodable() {
     let good = entry();
     assert_eq!(append(good.clone()), (None, 6));
     let unsealed = Entry { context: Vec::new(), ..good.clone() };
-    assert_eq!(append(unsealed.clone()), (None, 6), "from a build without checksums");
+    assert_eq!(check_entry(SHARD, &unsealed, FEATURE_LEVEL), Err(CHECKSUM_DIFFERS));
     let sealed = |data: &[u8]| {
         let mut entry = Entry { data: data.to_vec(), context: Vec::new(), ..good.clone() };
         seal(SHARD, &mut entry);
@@ -153,7 +155,6 @@ fn entry_must_be_intact_and_decodable() {
     for bad in [
         sealed(b"\xff poison"),
         sealed(&good.data[..good.data.len() - 1]),
-        Entry { data: b"\xff poison".to_vec(), ..unsealed.clone() },
         Entry { context: vec![7], ..good.clone() },
         Entry { context: vec![7; 4], ..good.clone() },
         Entry { term: 5, ..good.clone() },
