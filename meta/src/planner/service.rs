@@ -91,6 +91,8 @@ struct Leadership {
     decommissioned_at: BTreeMap<NodeId, Duration>,
     planned_revision: u64,
     skipped_plans: usize,
+    /// The hot shard whose split is requested or running.
+    split: Option<ShardLoad>,
 }
 
 impl Planner {
@@ -250,9 +252,24 @@ impl Planner {
         actions
     }
 
+    /// Queues the split of a hot shard, unless another one is requested or running.
+    pub fn request_split(&mut self, hot: ShardLoad) {
+        if let Some(leadership) = &mut self.leadership {
+            leadership.split.get_or_insert(hot);
+        }
+    }
+
+    /// The hot shard to split, until [`Planner::split_finished`] or the end of the term.
+    pub fn requested_split(&self) -> Option<ShardLoad> {
+        self.leadership.as_ref()?.split.clone()
+    }
+
     /// Restarts the cooldown of a shard after an attempt to split it, so that its load is measured again.
     pub fn split_finished(&mut self, now: Duration, shard: ShardId) {
         self.reports.restart_cooldown(now, shard);
+        if let Some(leadership) = &mut self.leadership {
+            leadership.split = None;
+        }
     }
 
     /// Why placement is not finished. Empty unless this node leads `_system`.
