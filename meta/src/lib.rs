@@ -2,9 +2,11 @@
 //!
 //! Time and all observations are inputs, so the simulator runs exactly the code that ships.
 
+pub mod controllers;
 pub mod members;
 pub mod planner;
 pub mod readiness;
+pub mod store_replacement;
 
 /// The commands of `_system`. They are a crate of their own because the shard state machine depends on them, while
 /// this crate depends on the state machine's types.
