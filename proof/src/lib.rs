@@ -13,7 +13,6 @@ pub mod display;
 pub mod encoding;
 pub mod genesis;
 pub mod hash;
-pub mod ics23;
 pub mod no_rollback;
 pub mod note;
 mod query;

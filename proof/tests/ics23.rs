@@ -3,13 +3,15 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod export;
+
 use std::collections::BTreeSet;
 
+use self::export::{Existence, NonExistence, Step, spec};
 use crate::fixture::{Rows, record};
 use ics23::commitment_proof::Proof;
 use ics23::{CommitmentProof, HostFunctionsProvider, InnerOp, LeafOp, ProofSpec};
 use ics23_prost::Message as _;
-use ledger_proof::ics23::{Existence, NonExistence, spec};
 use ledger_proof::tree::bits;
 use ledger_proof::{KeyProof, Presence, StateTree, hash};
 use ledger_types::{Digest, StateKey};
@@ -201,7 +203,7 @@ fn forty() -> State {
 
 #[test]
 #[ignore = "make test-all"]
-fn presence_and_absence_hold_in_trees_of_all_sizes() {
+fn existence_and_non_existence_verify_for_all_tree_sizes() {
     for count in [1, 2, 3, 4, 7, 16, 33, 100, 400] {
         let mut state = State::new(&some_keys(count));
         let mut cases = Vec::new();
@@ -223,7 +225,7 @@ fn presence_and_absence_hold_in_trees_of_all_sizes() {
 
 #[test]
 #[ignore = "make test-all"]
-fn the_descriptor_is_always_a_neighbour_on_the_left() {
+fn non_existence_lacks_left_neighbor_only_without_descriptor() {
     // Key 0x00 is the smallest possible key, so in a vault nothing is absent before it.
     let mut state = forty();
     let absence = state.absence(&[0x00, 0x00]);
@@ -239,7 +241,7 @@ fn the_descriptor_is_always_a_neighbour_on_the_left() {
 
 #[test]
 #[ignore = "make test-all"]
-fn absence_between_leaves_that_are_no_neighbours_is_rejected() {
+fn non_existence_with_non_adjacent_leaves_is_rejected() {
     let mut state = forty();
     let keys = state.keys();
     let mut cases = Vec::new();
@@ -258,7 +260,7 @@ fn absence_between_leaves_that_are_no_neighbours_is_rejected() {
 
 #[test]
 #[ignore = "make test-all"]
-fn absence_beyond_an_end_that_is_not_the_end_is_rejected() {
+fn non_existence_with_omitted_neighbor_is_rejected() {
     let mut state = forty();
     let keys = state.keys();
     let mut cases = Vec::new();
@@ -274,7 +276,7 @@ fn absence_beyond_an_end_that_is_not_the_end_is_rejected() {
 
 #[test]
 #[ignore = "make test-all"]
-fn absence_of_a_present_key_by_its_own_leaf_is_rejected() {
+fn non_existence_of_present_key_is_rejected() {
     let mut state = forty();
     let keys = state.keys();
     let mut cases = Vec::new();
@@ -311,7 +313,7 @@ fn leaf(proof: &mut ics23::ExistenceProof) -> &mut LeafOp {
 
 #[test]
 #[ignore = "make test-all"]
-fn a_branch_posing_as_a_leaf_and_a_leaf_as_a_branch_are_rejected() {
+fn existence_with_leaf_branch_confusion_is_rejected() {
     let mut state = forty();
     let (root, key) = (state.root(), state.keys()[9].clone());
     let honest = state.existence(&key);
@@ -353,7 +355,7 @@ fn spec_with_plain_keys() -> Vec<u8> {
 
 #[test]
 #[ignore = "make test-all"]
-fn a_keys_tail_posing_as_a_key_is_rejected_because_leaves_hash_keys() {
+fn existence_of_key_suffix_is_rejected_with_prehashed_keys() {
     // The key's owner appends a length and the key to be forged. If leaves contain plain keys, the front of the key
     // moves into the leaf's prefix, and the root then contains a key that was never set: both checkers accept it. The
     // record stays the same, which is all that a grant needs.
@@ -401,9 +403,9 @@ fn a_keys_tail_posing_as_a_key_is_rejected_because_leaves_hash_keys() {
 
 #[test]
 #[ignore = "make test-all"]
-fn two_records_under_one_root_are_trusted_by_ics23_and_rejected_by_ours() {
-    // A root built for this purpose, with a leaf of the same key on both sides. This is why the export is only for
-    // other verifiers, not for clients of the ledger.
+fn duplicate_key_passes_ics23_but_fails_native_verification() {
+    // A root built for this purpose, with a leaf of the same key on both sides. This is why clients verify native
+    // key proofs instead of ICS23.
     let key = StateKey::entity("grant");
     let records = [record(1), record(2)].map(|record| record.encode());
     let leaves = records.map(|record| hash::state_leaf(key.as_bytes(), &hash::plain(&record)));
@@ -415,7 +417,7 @@ fn two_records_under_one_root_are_trusted_by_ics23_and_rejected_by_ours() {
             0 => (bytes[..3].to_vec(), bytes[3..].to_vec()),
             _ => (bytes, Vec::new()),
         };
-        ledger_proof::ics23::Step { prefix, suffix }
+        Step { prefix, suffix }
     };
     let case = |side: usize| {
         let existence = Existence {
@@ -438,7 +440,7 @@ fn two_records_under_one_root_are_trusted_by_ics23_and_rejected_by_ours() {
 
 #[test]
 #[ignore = "make test-all"]
-fn every_changed_byte_of_a_key_record_or_step_is_rejected() {
+fn proof_with_flipped_bit_is_rejected() {
     let mut state = forty();
     let key = state.keys()[9].clone();
     let absent = [&key[..], &[0]].concat();

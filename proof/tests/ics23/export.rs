@@ -1,18 +1,17 @@
-//! Exports key proofs in the Cosmos ICS23 format, for generic verifiers.
+//! Converts key proofs to the Cosmos ICS23 format, so that third-party verifiers can check the state tree.
 //!
 //! The output is `cosmos.ics23.v1` protobuf messages, in which the ICS23 key is the state key and the ICS23 value is
 //! its record. Ledger's own clients must not rely on it: ICS23 does not compare the sides of a path with the bits of
 //! the key, so under a maliciously built root it accepts two records for one key. [`KeyProof::verify`] rejects that.
 
+use ledger_proof::record::RECORD_LEN;
+use ledger_proof::tree::{KeyProof, bits};
 use ledger_types::Digest;
-
-use crate::record::RECORD_LEN;
-use crate::tree::{KeyProof, bits};
 
 /// `HashOp.SHA256` and `LengthOp.VAR_PROTO`, which are both 1.
 const SHA256: u64 = 1;
 const VAR_PROTO: u64 = 1;
-/// First byte of the hash input of a leaf and of a branch, as in [`crate::hash`].
+/// First byte of the hash input of a leaf and of a branch, as in [`ledger_proof::hash`].
 const LEAF_PREFIX: u8 = 0x00;
 const BRANCH_PREFIX: u8 = 0x02;
 /// Bytes of a branch before its two hashes: the domain and the bit.
@@ -20,38 +19,38 @@ const BRANCH_PREFIX_LEN: u64 = 3;
 
 /// Proof that a key has a record: an ICS23 `ExistenceProof`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Existence {
+pub(super) struct Existence {
     /// The state key.
-    pub key: Vec<u8>,
+    pub(super) key: Vec<u8>,
     /// Canonical encoding of the key's record.
-    pub value: [u8; RECORD_LEN],
+    pub(super) value: [u8; RECORD_LEN],
     /// The path from the leaf up to the root.
-    pub path: Vec<Step>,
+    pub(super) path: Vec<Step>,
 }
 
 /// A branch on the path: an ICS23 `InnerOp`. Its hash input is prefix, child, suffix.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Step {
+pub(super) struct Step {
     /// The domain, the bit, and the hash of side 0 if the child is on side 1.
-    pub prefix: Vec<u8>,
+    pub(super) prefix: Vec<u8>,
     /// The hash of side 1 if the child is on side 0, otherwise empty.
-    pub suffix: Vec<u8>,
+    pub(super) suffix: Vec<u8>,
 }
 
 /// Proof that a key has no record: an ICS23 `NonExistenceProof`. It contains the records of the neighboring keys.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct NonExistence {
+pub(super) struct NonExistence {
     /// The absent state key.
-    pub key: Vec<u8>,
+    pub(super) key: Vec<u8>,
     /// Proof of the preceding key; `None` if the absent key would be the first.
-    pub left: Option<Existence>,
+    pub(super) left: Option<Existence>,
     /// Proof of the following key; `None` if the absent key would be the last.
-    pub right: Option<Existence>,
+    pub(super) right: Option<Existence>,
 }
 
 impl Existence {
     /// Converts the proof that the leaf of `proof` is present. Does not check that it is valid.
-    pub fn of_leaf(proof: &KeyProof) -> Existence {
+    pub(super) fn of_leaf(proof: &KeyProof) -> Existence {
         let step = |(bit, sibling): &(u16, Digest)| {
             let mut prefix = vec![BRANCH_PREFIX];
             prefix.extend(bit.to_be_bytes());
@@ -65,7 +64,7 @@ impl Existence {
     }
 
     /// The bytes of a `CommitmentProof` with this proof.
-    pub fn encode(&self) -> Vec<u8> {
+    pub(super) fn encode(&self) -> Vec<u8> {
         message(1, &self.message())
     }
 
@@ -87,7 +86,7 @@ impl Existence {
 impl NonExistence {
     /// Proves the absence of `key` from proofs of the neighboring leaves in key order. `None` without any neighbor: a
     /// tree without leaves proves nothing.
-    pub fn between(
+    pub(super) fn between(
         key: &[u8],
         left: Option<&KeyProof>,
         right: Option<&KeyProof>,
@@ -100,7 +99,7 @@ impl NonExistence {
     }
 
     /// The bytes of a `CommitmentProof` with this proof.
-    pub fn encode(&self) -> Vec<u8> {
+    pub(super) fn encode(&self) -> Vec<u8> {
         let mut bytes = message(1, &self.key);
         for (field, neighbour) in [(2, &self.left), (3, &self.right)] {
             if let Some(neighbour) = neighbour {
@@ -113,7 +112,7 @@ impl NonExistence {
 
 /// The bytes of the `ProofSpec` for verifying exported proofs. Omitted fields are 0, empty or false: the minimum depth,
 /// the empty child, hashing keys before they are compared.
-pub fn spec() -> Vec<u8> {
+pub(super) fn spec() -> Vec<u8> {
     let mut inner = message(1, &[0, 1]);
     inner.extend(number(2, Digest::LEN as u64));
     inner.extend(number(3, BRANCH_PREFIX_LEN));
