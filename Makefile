@@ -32,7 +32,7 @@ help: ## Show the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 demo: programs ## Start three nodes, load real data, prove it, kill a leader (ARGS="--keep" and others)
-	@$(BINARIES)/ledger-cli demo $(ARGS)
+	@$(BINARIES)/ledger-demo $(ARGS)
 
 check: ## Run the tests that need no server process, with debug assertions (ARGS=NAME selects tests)
 	@$(RUN_STEPS) unit
@@ -57,7 +57,7 @@ release: setup ## Build the server and the CLI for deployment into target/dist: 
 setup: ## Check for the tools that the build needs, and install them if run as root
 	@./xtask/setup.sh
 
-programs: setup ## Build the server and the CLI for the demo and the tests
+programs: setup ## Build the server, the CLI and the demo, as the tests use them
 	@$(CARGO) build-programs
 
 build: setup ## Build all binaries, including the benchmarks

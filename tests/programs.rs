@@ -37,6 +37,12 @@ pub fn tool_program() -> &'static Path {
     &PROGRAM
 }
 
+/// The demo. Panics if it fails to build.
+pub fn demo_program() -> &'static Path {
+    static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| PROGRAM_DIRECTORY.join("ledger-demo"));
+    &PROGRAM
+}
+
 /// A command in private network, mount and PID namespaces. All its children exit with it. Requires root.
 fn isolated_command() -> Command {
     let mut command = Command::new("unshare");
@@ -112,5 +118,5 @@ fn build_programs() {
         }
     }
     let status = cargo.current_dir(repository_file("")).status().expect("cargo starts");
-    assert!(status.success(), "failed to build the server and the CLI: {status}");
+    assert!(status.success(), "failed to build the binaries: {status}");
 }

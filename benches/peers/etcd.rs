@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use ledger_cli::process::{READY_TIMEOUT, free_ports};
+use ledger_demo::process::{READY_TIMEOUT, free_ports};
 use ledger_peers_core::workload::{Action, PRELOAD_OPERATIONS_MAX, RELATION, Reply, Request};
 use ledger_types::Operation;
 

@@ -5,13 +5,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ledger_cli::process::{self, READY_TIMEOUT, Server};
-use ledger_cli::vaults::make_vault;
 use ledger_client::Consistency::Linearizable;
 use ledger_client::{
     Client, ClientConfig, ListOptions, Relationship, RelationshipFilter, TrustSource,
     VerifiedOptions,
 };
+use ledger_demo::process::{self, READY_TIMEOUT, Server};
+use ledger_demo::vaults::make_vault;
 use ledger_peers_core::load::Api;
 use ledger_peers_core::workload::{Action, RELATION, Reply, Request};
 use ledger_types::{StateKey, VaultRef};

@@ -35,7 +35,7 @@ const WRITING: &[&str] = &["put", "delete"];
 /// Commands that read a cluster's files without contacting the cluster.
 const OFFLINE: &[&str] = &["verify", "snapshot verify", "trust show"];
 /// Commands that do not use an existing cluster.
-const STANDALONE: &[&str] = &["demo", "completions", "certs dev"];
+const STANDALONE: &[&str] = &["completions", "certs dev"];
 
 const TRUST: &[&str] = &["trust", "trust_on_first_use"];
 const CONNECTION: &[&str] = &["addresses", "tls_dir", "deadline"];
@@ -86,7 +86,7 @@ impl Invocation<'_> {
         let accepts_trust = self.verifies() || self.is(WRITING);
         let writes =
             self.is(WRITING) || self.command == "workload run" || self.is_given("in_place");
-        let has_one_format = self.is(&["demo", "completions"]);
+        let has_one_format = self.command == "completions";
         let first_use = &["trust_on_first_use"];
         let rules = [
             self.unused_if(standalone, CONNECTION, reason),

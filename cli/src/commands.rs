@@ -39,7 +39,6 @@ mod cluster;
 mod cluster_status;
 mod completions;
 mod debug_bundle;
-mod demo;
 mod export;
 mod get;
 mod history;
@@ -105,7 +104,7 @@ const GROUPS: &[CommandGroup] = &[
         commands: &["snapshot", "recover-vault", "recover-quorum"],
     },
     CommandGroup { heading: "Security commands", commands: &["access", "certs"] },
-    CommandGroup { heading: "Other commands", commands: &["workload", "demo", "completions"] },
+    CommandGroup { heading: "Other commands", commands: &["workload", "completions"] },
 ];
 
 const AFTER_HELP: &str = "\
@@ -217,7 +216,7 @@ commands! {
         /// Show the replication lag of each replica in log entries, including replicas on unreachable nodes.
         ["ledger-admin lag-report --min 10"]
         LagReport(lag_report::LagReportOptions) => lag_report::run,
-        /// Show whether the replicas of a vault agree, and which nodes serve it.
+        /// Show whether the replicas of a vault agree, and which of them are available.
         ["ledger-admin vault-status --namespace acme --vault 1"]
         VaultStatus(crate::args::VaultChoice) => vault_status::run,
         /// Rebuild a quarantined replica of a vault from healthy replicas. Nodes attempt this twice automatically.
@@ -262,7 +261,7 @@ commands! {
         ["ledger-admin debug-bundle debug.tar.gz"]
         DebugBundle(debug_bundle::DebugBundleOptions) => debug_bundle::run,
         /// Show the detailed status of nodes and shards.
-        ["ledger-cli status --groups"]
+        ["ledger-cli status --shards"]
         Status(status::StatusOptions) => status::run,
         /// Show cluster membership, and manage the feature level and cluster-wide settings.
         #[command(subcommand)]
@@ -300,9 +299,6 @@ commands! {
             "ledger-admin completions zsh",
         ]
         Completions(completions::CompletionsOptions) => completions::run,
-        /// Run a demo: start three local nodes, load data, verify proofs, kill a leader and compare the replicas.
-        ["ledger-cli demo --keep"]
-        Demo(demo::DemoOptions) => demo::run,
     }
 }
 
@@ -310,7 +306,6 @@ impl Command {
     pub(crate) fn threads(&self) -> usize {
         match self {
             Command::Workload(workload::WorkloadCommand::Run(options)) => options.threads.max(1),
-            Command::Demo(_) => std::thread::available_parallelism().map_or(1, usize::from),
             _ => 1,
         }
     }

@@ -7,9 +7,7 @@ use std::process::ExitCode;
 
 use ledger_client::{ClientError, Reason};
 
-use crate::process::ProcessError;
 use crate::program_name;
-use crate::replicas::ReplicaError;
 use crate::stdio::PIPE_CLOSED;
 
 /// Exit code for a command that failed or got no response.
@@ -48,7 +46,7 @@ impl Failure {
         Failure { message: format!("VERIFICATION FAILED: {message}"), exit_code: REJECTED }
     }
 
-    /// The audit could not run. This says nothing about the vault's integrity.
+    /// The audit could not run. The vault's integrity is unknown.
     pub(crate) fn unavailable(message: impl fmt::Display) -> Failure {
         Failure { message: format!("AUDIT UNAVAILABLE: {message}"), exit_code: UNAVAILABLE }
     }
@@ -112,25 +110,13 @@ impl From<ClientError> for Failure {
     }
 }
 
-impl From<ProcessError> for Failure {
-    fn from(error: ProcessError) -> Failure {
-        Failure::failed(error.to_string())
-    }
-}
-
-impl From<ReplicaError> for Failure {
-    fn from(error: ReplicaError) -> Failure {
-        Failure::failed(error.to_string())
-    }
-}
-
 /// Returns a hint for errors that the user can act on.
 fn next_step(error: &ClientError) -> Option<&'static str> {
     match unreachable(error) {
         // Probably the default address, so the user has not configured a cluster.
         Some(address) if address.starts_with("127.0.0.1:") => {
             return Some(
-                "set --addresses to the HOST:PORT of running nodes, or start a local cluster with `demo --keep`",
+                "set --addresses to the HOST:PORT of running nodes, or start a local cluster with `make demo ARGS=--keep`",
             );
         }
         Some(_) => return Some("set --addresses to the HOST:PORT of running nodes"),
@@ -152,7 +138,7 @@ fn next_step(error: &ClientError) -> Option<&'static str> {
             Some("`cluster-status` shows which nodes are unhealthy")
         }
         (_, Some(Reason::VaultUnavailable)) => {
-            Some("`vault-status` shows which nodes serve the vault")
+            Some("`vault-status` shows which replicas of the vault are available")
         }
         (_, Some(Reason::WrongClientSecret)) => Some(
             "set --state-dir to the directory with this client's secret, or use a different --client-id",

@@ -1,14 +1,13 @@
-//! `ledger-cli`: the command-line client, and a self-contained demo that starts its own servers.
+//! `ledger-cli`: the command-line client for users and operators.
 //!
 //! Results go to standard output, progress and errors to standard error. Exit codes: 0 success, 1 the command failed or
 //! got no response, 2 a response or a file failed verification, 3 an audit could not run, 4 an audit was incomplete, 10
-//! the cluster is degraded, 11 a shard has no quorum, 64 invalid arguments. The public modules start servers, compare
-//! their replicas and parse command lines; tests use them, too.
+//! the cluster is degraded, 11 a shard has no quorum, 64 invalid arguments. [`command_line`] is public so that
+//! tests can check the commands in documents.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests prepare their own files"))]
 
 mod applicability;
-mod archive;
 mod args;
 mod bulk;
 pub mod command_line;
@@ -27,9 +26,7 @@ mod names;
 mod node_logs;
 mod output;
 mod polling;
-pub mod process;
 mod progress_display;
-pub mod replicas;
 mod session;
 mod signals;
 mod status;
@@ -39,7 +36,6 @@ mod survey;
 mod time;
 mod vault_lookup;
 mod vault_moves;
-pub mod vaults;
 mod verified;
 
 use std::path::PathBuf;

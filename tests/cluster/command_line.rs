@@ -1,4 +1,4 @@
-//! End-to-end tests of `ledger-cli`, including its `demo` command.
+//! End-to-end tests of `ledger-cli`, and of `ledger-demo`.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -253,8 +253,8 @@ fn proofs_are_checked_offline(tool: &Tool) {
     for place in [0, 1, proof.len() - 60, proof.len() - 1] {
         let mut corrupt = proof.clone();
         corrupt[place] ^= 1;
-        std::fs::write(tool.folder.join("damaged.proof"), corrupt).unwrap();
-        let output = offline.fails("--trust cluster.trust verify damaged.proof", 2);
+        std::fs::write(tool.folder.join("corrupt.proof"), corrupt).unwrap();
+        let output = offline.fails("--trust cluster.trust verify corrupt.proof", 2);
         assert!(output.contains("VERIFICATION FAILED"), "byte {place}: {output}");
     }
     offline.fails("--trust cluster.trust verify no-such.proof", 1);
@@ -299,20 +299,20 @@ fn python_verifier_checks_saved_proofs(tool: &Tool) {
         let mut changed = honest.clone();
         *changed.last_mut().unwrap() ^= 1;
         for corrupt in [&changed[..], &honest[..honest.len() - 1]] {
-            std::fs::write(tool.folder.join("damaged.proof"), corrupt).unwrap();
-            let (code, printed, _) = check("damaged.proof");
+            std::fs::write(tool.folder.join("corrupt.proof"), corrupt).unwrap();
+            let (code, printed, _) = check("corrupt.proof");
             assert_eq!((code, printed.as_str()), (Some(1), "refused\n"), "{file}");
         }
     }
 }
 
 fn nodes_are_shown(tool: &Tool, states: &[&str]) {
-    let status = tool.json("status --groups");
+    let status = tool.json("status --shards");
     let nodes = status["nodes"].as_array().unwrap();
     let mut found: Vec<&str> = nodes.iter().map(|node| node["state"].as_str().unwrap()).collect();
     found.sort_unstable();
     assert_eq!(found, states, "{status:#}");
-    let table = tool.reports("status --groups");
+    let table = tool.reports("status --shards");
     assert!(table.contains("NODE") && table.contains("COMMIT"), "{table}");
 }
 
@@ -347,8 +347,8 @@ async fn demo_passes_its_checks() {
             std::fs::write(directory.join(format!("f{file}")), "").unwrap();
         }
     }
-    let mut command = Command::new(tool_program());
-    command.args(["demo", "--files", "600"]).arg("--path").arg(&input);
+    let mut command = Command::new(ledger_tests::demo_program());
+    command.args(["--files", "600"]).arg("--path").arg(&input);
     command.arg("--data").arg(folder.path().join("data"));
     let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
     let printed = String::from_utf8_lossy(&output.stdout);

@@ -99,7 +99,7 @@ async fn errors_suggest_next_step() {
         output.exit_code == Some(1) && output.complaint.contains("set --addresses"),
         "{output:?}"
     );
-    assert!(output.complaint.contains("local cluster with `demo --keep`"), "{output:?}");
+    assert!(output.complaint.contains("local cluster with `make demo ARGS=--keep`"), "{output:?}");
     for line in ["put --key colour --value blue", "cluster-status"] {
         let output = scene.run(&format!("-a 127.0.0.1 {line}"));
         assert!(

@@ -32,7 +32,12 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("ledger-proto", &["ledger-proof", "ledger-types"]),
     ("ledger-client", &["ledger-proto", "ledger-proof", "ledger-types"]),
-    ("ledger-cli", &["ledger-client", "ledger-proto", "ledger-proof", "ledger-types"]),
+    ("ledger-backup", &["ledger-proof", "ledger-types"]),
+    ("ledger-demo", &["ledger-client", "ledger-proto", "ledger-proof", "ledger-types"]),
+    (
+        "ledger-cli",
+        &["ledger-backup", "ledger-client", "ledger-proto", "ledger-proof", "ledger-types"],
+    ),
     ("ledger-history", &["ledger-types"]),
     (
         "ledger",
@@ -52,6 +57,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
             "ledger",
             "ledger-cli",
             "ledger-client",
+            "ledger-demo",
             "ledger-history",
             "ledger-meta",
             "ledger-proof",
@@ -63,8 +69,8 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     (
         "ledger-benches",
         &[
-            "ledger-cli",
             "ledger-client",
+            "ledger-demo",
             "ledger-peers-core",
             "ledger-proof",
             "ledger-proto",
@@ -108,12 +114,16 @@ pub const OWNERS: &[(&str, &[&str])] = &[
             "ledger-proto",
             "ledger-client",
             "ledger-cli",
+            "ledger-demo",
             "ledger",
             "ledger-tests",
             "ledger-benches",
         ],
     ),
-    ("tokio", &["ledger-client", "ledger-cli", "ledger", "ledger-tests", "ledger-benches"]),
+    (
+        "tokio",
+        &["ledger-client", "ledger-cli", "ledger-demo", "ledger", "ledger-tests", "ledger-benches"],
+    ),
     ("axum", &["ledger"]),
 ];
 

@@ -13,18 +13,18 @@ use std::io::Read;
 use std::path::Path;
 use std::time::Duration;
 
+use ledger_backup::{Manifest, Part, ReadError, Snapshot, VaultSummary};
 use ledger_client::{Client, ClientConfig, PINNED_BUNDLE_FILE, TrustSource};
 use ledger_types::VaultRef;
 use tempfile::TempDir;
 
-use crate::archive::{self, Fault, Manifest, Part, Snapshot, VaultSummary};
 use crate::args::GlobalOptions;
 use crate::failure::Failure;
 use crate::files::Replay;
 use crate::progress_display::ProgressDisplay;
 use crate::session;
 
-/// Minimum request timeout unless `--deadline` is given, because a node may be slow to apply many blocks at once.
+/// Minimum request timeout unless `--deadline` is given, because a node may be slow to apply a large batch of blocks.
 const CALL_TIMEOUT_MIN: Duration = Duration::from_secs(60);
 
 commands! {
@@ -53,32 +53,32 @@ commands! {
 /// Reads and verifies the whole file. Fails if it is invalid, or not from the cluster in `--trust`.
 fn checked(file: &Path, input: impl Read, global: &GlobalOptions) -> Result<Snapshot, Failure> {
     let (display, mut blocks) = (ProgressDisplay::without_end("checking the snapshot"), 0);
-    let mut count = |part: Part| -> Result<(), Fault> {
+    let mut count = |part: Part| -> Result<(), ReadError> {
         if let Part::Blocks(read) = part {
             blocks += read.len() as u64;
             display.reach(blocks, || format!("{blocks} blocks read"));
         }
         Ok(())
     };
-    let read = archive::read(input, global.trust_bundle.as_ref(), &mut count);
-    read.map_err(|fault| failure(file, fault))
+    let read = ledger_backup::read(input, global.trust_bundle.as_ref(), &mut count);
+    read.map_err(|error| failure(file, error))
 }
 
-fn failure(file: &Path, fault: Fault) -> Failure {
-    match fault {
-        Fault::File(error) => Failure::file(file, &error),
-        fault => Failure::rejected(format!("{}: {fault}", file.display())),
+fn failure(file: &Path, error: ReadError) -> Failure {
+    match error {
+        ReadError::Io(error) => Failure::file(file, &error),
+        error => Failure::rejected(format!("{}: {error}", file.display())),
     }
 }
 
 fn data_vaults(manifest: &Manifest) -> impl Iterator<Item = &VaultSummary> {
-    manifest.vaults.iter().filter(|vault| vault.place.vault_ref() != VaultRef::SYSTEM)
+    manifest.vaults.iter().filter(|vault| vault.metadata.vault_ref() != VaultRef::SYSTEM)
 }
 
 /// The namespaces by ID, with their names.
 fn namespaces(manifest: &Manifest) -> BTreeMap<u64, &str> {
-    let places = data_vaults(manifest).map(|vault| &vault.place);
-    places.map(|place| (place.namespace, place.name.as_str())).collect()
+    let entries = data_vaults(manifest).map(|vault| &vault.metadata);
+    entries.map(|metadata| (metadata.namespace, metadata.name.as_str())).collect()
 }
 
 /// A client for snapshot commands. If no trust is pinned, it keeps checkpoints in a temporary directory.
@@ -121,11 +121,11 @@ fn parts(file: &Path, input: &Replay) -> tokio::sync::mpsc::Receiver<Result<Part
     let (sender, receiver) = tokio::sync::mpsc::channel(1);
     let (file, pass) = (file.to_owned(), input.pass());
     std::thread::spawn(move || {
-        let mut take = |part| sender.blocking_send(Ok(part)).map_err(|_| Fault::Stopped);
-        match archive::read(pass, None, &mut take) {
-            Ok(_) | Err(Fault::Stopped) => {}
+        let mut take = |part| sender.blocking_send(Ok(part)).map_err(|_| ReadError::Cancelled);
+        match ledger_backup::read(pass, None, &mut take) {
+            Ok(_) | Err(ReadError::Cancelled) => {}
             // A send error means that the receiver was dropped.
-            Err(fault) => drop(sender.blocking_send(Err(failure(&file, fault)))),
+            Err(error) => drop(sender.blocking_send(Err(failure(&file, error)))),
         }
     });
     receiver

@@ -2,7 +2,7 @@
 //!
 //! It does not use this repository's client or types, because the clients under test do not have them.
 
-#[path = "../../../cli/src/process.rs"]
+#[path = "../../../demo/src/process.rs"]
 pub mod process;
 
 use std::path::Path;

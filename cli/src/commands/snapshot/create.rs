@@ -8,8 +8,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use ledger_backup::{
+    Manifest, SnapshotWriter, VaultMetadata, WriteError, cluster_keys, vault_metadata_keys,
+};
 use ledger_client::files::{IfExists, parent};
-use ledger_client::{Client, Measure, SavedProof, VerifiedGet, VerifiedOptions};
+use ledger_client::{Client, Measure, MeasuredWriter, SavedProof, VerifiedGet, VerifiedOptions};
 use ledger_proof::VerifiedValue;
 use ledger_proof::system_entity::{ClusterEntity, SequenceEntity, SystemEntity};
 use ledger_types::{StateKey, VaultRef};
@@ -17,10 +20,6 @@ use serde::Serialize;
 
 use super::inventory::{self, Listed};
 use super::{connect, data_vaults, namespaces};
-use crate::archive::{
-    Chain, FORMAT, Head, Manifest, SnapshotWriter, VaultMetadata, VaultSummary, cluster_keys,
-    place_of, vault_metadata_keys,
-};
 use crate::args::GlobalOptions;
 use crate::failure::Failure;
 use crate::files::Output;
@@ -43,7 +42,7 @@ pub(crate) struct CreateOptions {
     #[arg(long, short = 'n')]
     namespace: Option<String>,
     /// Back up only this vault of the namespace, plus the namespace-level entities.
-    #[arg(long, short = 'v', requires = "namespace")]
+    #[arg(long, value_name = "ID", short = 'v', requires = "namespace")]
     vault: Option<u64>,
 }
 
@@ -88,7 +87,7 @@ async fn write<W: Write>(
     options: &CreateOptions,
     out: W,
 ) -> Result<(W, Measure, Manifest), Failure> {
-    let failed = |error: io::Error| Failure::file(&options.file, &error);
+    let failed = |error| write_failure(&options.file, error);
     let wanted = inventory::list(client, options.namespace.as_deref(), options.vault).await?;
     let created_at = time::unix_time()?.as_secs();
     let keys = cluster_keys().map(|key| StateKey::entity(&key));
@@ -97,10 +96,10 @@ async fn write<W: Write>(
     let cluster: ClusterEntity = entity(&proof, 0)?;
     let SequenceEntity { next: next_namespace } = entity(&proof, 1)?;
     let bundle = client.trust_bundle().await?;
-    let head = Head { format: FORMAT, created_at };
+    let out = MeasuredWriter::new(out);
     let mut writer =
-        SnapshotWriter::new(out, &head, &bundle, &proof.saved_proof()).map_err(failed)?;
-    let (mut vaults, count) = (Vec::new(), wanted.len() as u64);
+        SnapshotWriter::new(out, created_at, &bundle, &proof.saved_proof()).map_err(failed)?;
+    let count = wanted.len() as u64;
     let display = ProgressDisplay::with_end(count * STEPS_PER_VAULT, "writing the vaults");
     for (number, listed) in (0..).zip(wanted) {
         let reached = |blocks: u64, all: u64| {
@@ -109,52 +108,57 @@ async fn write<W: Write>(
                 format!("vault {} of {count}, {blocks} of {all} blocks", number + 1)
             });
         };
-        match add_vault(client, &mut writer, listed, &options.file, reached).await? {
-            Some(summary) => vaults.push(summary),
-            None => {
-                display.complain(&format!("vault {} was deleted during the backup", listed.vault))
-            }
+        if !add_vault(client, &mut writer, listed, &options.file, reached).await? {
+            display.complain(&format!("vault {} was deleted during the backup", listed.vault));
         }
     }
     drop(display);
-    let (cluster, domain) = (cluster.id.to_string(), bundle.domain.clone());
-    let proofs = writer.proofs();
-    let manifest = Manifest { created_at, cluster, domain, next_namespace, proofs, vaults };
-    let (out, measure) = writer.finish(&manifest).map_err(failed)?;
-    Ok((out, measure, manifest))
+    let (out, manifest) = writer.finish(cluster.id, next_namespace).map_err(failed)?;
+    let measure = out.measure().clone();
+    Ok((out.into_inner(), measure, manifest))
 }
 
-/// Writes one vault, reporting progress to `reached`. Returns `None` if the vault was deleted.
+fn write_failure(file: &Path, error: WriteError) -> Failure {
+    match error {
+        WriteError::Io(error) => Failure::file(file, &error),
+        error => Failure::failed(format!("{}: {error}", file.display())),
+    }
+}
+
+/// Writes one vault, reporting progress to `reached`. Returns false if the vault was deleted.
 async fn add_vault<W: Write>(
     client: &Client,
     writer: &mut SnapshotWriter<W>,
     listed: Listed,
     file: &Path,
     reached: impl Fn(u64, u64),
-) -> Result<Option<VaultSummary>, Failure> {
-    let failed = |error: io::Error| Failure::file(file, &error);
-    let vault = listed.vault;
-    let Some((place, place_proof, tip)) = proofs(client, listed).await? else { return Ok(None) };
-    let chain = Chain::new(vault, tip.proved.block.checkpoint.clone());
-    let (mut next, end) = (0, chain.signed_size());
-    let mut out =
-        writer.begin(place, chain, place_proof.as_ref(), &tip.saved_proof()).map_err(failed)?;
+) -> Result<bool, Failure> {
+    let failed = |error| write_failure(file, error);
+    let Some((metadata, metadata_proof, tip)) = proofs(client, listed).await? else {
+        return Ok(false);
+    };
+    let checkpoint = tip.proved.block.checkpoint.clone();
+    let (mut next, end) = (0, checkpoint.size);
+    let mut out = writer
+        .begin_vault(metadata, metadata_proof.as_ref(), &tip.saved_proof(), checkpoint)
+        .map_err(failed)?;
     while next < end {
-        let blocks = match client.block_bytes(vault, next, end).await {
+        let blocks = match client.block_bytes(listed.vault, next, end).await {
             Err(error) => {
                 listed.confirm_gone(client, error).await?;
-                writer.abandon(&out).map_err(failed)?;
-                return Ok(None);
+                out.mark_deleted().map_err(failed)?;
+                return Ok(false);
             }
             Ok(blocks) => blocks,
         };
         for block in blocks {
-            writer.block(&mut out, &block.header, &block.transactions).map_err(failed)?;
+            out.append_block(&block.header, &block.transactions).map_err(failed)?;
             next += 1;
         }
         reached(next, end);
     }
-    writer.end(out).map(Some).map_err(failed)
+    out.finish().map_err(failed)?;
+    Ok(true)
 }
 
 /// Fetches the vault's metadata with its proof, and the proof of its latest block. Returns `None` if it was deleted.
@@ -171,16 +175,16 @@ async fn proofs(
     };
     if vault == VaultRef::SYSTEM {
         let log_epoch = tip.proved.block.checkpoint.origin.log_epoch;
-        return Ok(Some((VaultMetadata { log_epoch, ..VaultMetadata::default() }, None, tip)));
+        return Ok(Some((VaultMetadata::system(log_epoch), None, tip)));
     }
     let keys = vault_metadata_keys(vault).map(|key| StateKey::entity(&key));
     let proof = client.verified_get(VaultRef::SYSTEM, &keys, newest).await?;
-    let place = place_of(&entity(&proof, 0)?, &entity(&proof, 1)?, entity(&proof, 2)?);
-    Ok(Some((place, Some(proof.saved_proof()), tip)))
+    let metadata = VaultMetadata::new(&entity(&proof, 0)?, &entity(&proof, 1)?, entity(&proof, 2)?);
+    Ok(Some((metadata, Some(proof.saved_proof()), tip)))
 }
 
-fn entity<E: SystemEntity>(proof: &VerifiedGet, place: usize) -> Result<E, Failure> {
-    match proof.values().get(place) {
+fn entity<E: SystemEntity>(proof: &VerifiedGet, index: usize) -> Result<E, Failure> {
+    match proof.values().get(index) {
         Some(VerifiedValue::Present { value, .. }) => {
             E::decode(value).map_err(|error| Failure::rejected(format!("{}: {error}", E::KIND)))
         }
@@ -231,9 +235,9 @@ fn show(
 fn warn_if_on_data_volume(file: &Path) {
     let data = std::env::var_os(DATA_DIRECTORY).unwrap_or_else(|| DATA_DIRECTORY_DEFAULT.into());
     let data = std::fs::canonicalize(data).ok();
-    let place = std::fs::canonicalize(file).ok();
-    if let (Some(data), Some(place)) = (data, place)
-        && place.starts_with(data)
+    let file = std::fs::canonicalize(file).ok();
+    if let (Some(data), Some(file)) = (data, file)
+        && file.starts_with(data)
     {
         stdio::complain("warning: the backup is on a node's data volume; copy it elsewhere");
     }

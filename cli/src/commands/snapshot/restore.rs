@@ -8,11 +8,11 @@ mod whole;
 use std::path::PathBuf;
 
 use clap::Args;
+use ledger_backup::{Snapshot, VaultSummary};
 use ledger_client::{Client, ClientConfig};
 
 use self::selection::selected;
 use super::{call_deadline, checked, reach};
-use crate::archive::{Snapshot, VaultSummary};
 use crate::args::GlobalOptions;
 use crate::failure::Failure;
 use crate::files::{Input, Replay};
@@ -30,7 +30,7 @@ pub(crate) struct RestoreOptions {
     #[arg(long, short = 'n')]
     namespace: Option<String>,
     /// Restore only this vault of the namespace, plus the namespace-level entities unless --in-place is given.
-    #[arg(long, short = 'v', requires = "namespace")]
+    #[arg(long, value_name = "ID", short = 'v', requires = "namespace")]
     vault: Option<u64>,
     /// Restore into a new namespace with this name, alongside existing data.
     #[arg(long = "as", value_name = "NAME", requires = "namespace", conflicts_with = "in_place")]

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use ledger_backup::{ChunkSummary, Snapshot, VaultSummary};
 use ledger_proof::BlockHeader;
 use serde::Serialize;
 
 use super::{checked, data_vaults, namespaces};
-use crate::archive::{ChunkSummary, Snapshot, VaultSummary};
 use crate::args::GlobalOptions;
 use crate::failure::Failure;
 use crate::files::Input;
@@ -41,16 +41,16 @@ pub(super) async fn run(options: &VerifyOptions, global: &GlobalOptions) -> Resu
         ("blocks", blocks.to_string()),
         ("signed by", signed_by),
     ];
-    for VaultSummary { place, .. } in &manifest.vaults {
-        let Some(header) = last_headers.get(&place.vault_ref()) else { continue };
-        let name = Some(place.name.as_str()).filter(|name| !name.is_empty());
+    for VaultSummary { metadata, .. } in &manifest.vaults {
+        let Some(header) = last_headers.get(&metadata.vault_ref()) else { continue };
+        let name = Some(metadata.name.as_str()).filter(|name| !name.is_empty());
         let vault = verified::vault_text(header.vault, name);
         facts.push(("vault", format!("{vault} up to block {} ({})", header.height, header.time())));
     }
     let vaults = manifest
         .vaults
         .iter()
-        .map(|vault| VaultReport::of(vault, last_headers.get(&vault.place.vault_ref())));
+        .map(|vault| VaultReport::of(vault, last_headers.get(&vault.metadata.vault_ref())));
     let json = VerifyReport {
         cluster: &manifest.cluster,
         domain: &manifest.domain,
@@ -97,14 +97,14 @@ struct VaultReport<'a> {
 
 impl<'a> VaultReport<'a> {
     fn of(vault: &'a VaultSummary, last_header: Option<&BlockHeader>) -> VaultReport<'a> {
-        let place = &vault.place;
+        let metadata = &vault.metadata;
         VaultReport {
-            namespace_id: Id(place.namespace),
-            namespace_name: &place.name,
-            vault_id: Id(place.vault),
-            next_vault_id: Id(place.next_vault),
-            retention_blocks: place.retention_blocks,
-            log_epoch: place.log_epoch,
+            namespace_id: Id(metadata.namespace),
+            namespace_name: &metadata.name,
+            vault_id: Id(metadata.vault),
+            next_vault_id: Id(metadata.next_vault),
+            retention_blocks: metadata.retention_blocks,
+            log_epoch: metadata.log_epoch,
             blocks: vault.blocks,
             block_hash: &vault.block_hash,
             block_time: last_header.map(BlockHeader::time),

@@ -6,13 +6,13 @@
 
 use std::time::Instant;
 
+use ledger_backup::{Content, Manifest, Part, VaultSummary, operation};
 use ledger_client::{Client, ImportChunk, NewEntity, Reason, Relationship};
 use ledger_types::limits::NAME_BYTES_MAX;
 use ledger_types::{NamespaceId, Operation, VaultId, VaultRef};
 use serde::Serialize;
 
 use super::Job;
-use crate::archive::{Content, Manifest, Part, VaultSummary, operation};
 use crate::commands::snapshot::parts;
 use crate::failure::Failure;
 use crate::output;
@@ -21,7 +21,7 @@ use crate::progress_display::ProgressDisplay;
 /// Name suffix of a partially restored namespace, as for partial files.
 const PART: &str = ".part";
 /// Maximum number of items per transaction.
-const CHUNK_ITEMS: usize = 1_000;
+const CHUNK_ITEMS: usize = 250;
 /// Target transaction size in bytes. A transaction ends with the item that reaches it.
 const CHUNK_BYTES: usize = 1024 * 1024;
 
@@ -97,8 +97,9 @@ async fn import_all(job: Job<'_>, namespace: NamespaceId) -> Result<u64, Failure
     let mut content: Option<Content> = None;
     while let Some(part) = parts.recv().await {
         match part? {
-            Part::Vault(place) => {
-                let is_wanted = |one: &&VaultSummary| one.place.vault_ref() == place.vault_ref();
+            Part::Vault(metadata) => {
+                let is_wanted =
+                    |one: &&VaultSummary| one.metadata.vault_ref() == metadata.vault_ref();
                 content = vaults.iter().any(is_wanted).then(Content::default);
             }
             Part::Blocks(blocks) => {
@@ -108,7 +109,7 @@ async fn import_all(job: Job<'_>, namespace: NamespaceId) -> Result<u64, Failure
             Part::End(vault, _) => {
                 let Some(content) = content.take() else { continue };
                 let count = import(client, namespace, &snapshot.manifest, &vault, content).await?;
-                display.complain(&format!("vault {}: {count} items", vault.place.vault));
+                display.complain(&format!("vault {}: {count} items", vault.metadata.vault));
                 items += count;
                 restored += 1;
                 display.reach(restored, || format!("{items} items restored"));
@@ -120,9 +121,12 @@ async fn import_all(job: Job<'_>, namespace: NamespaceId) -> Result<u64, Failure
 
 /// Returns the import name for a vault. It is deterministic, because the cluster resumes an import by name.
 fn import_name(manifest: &Manifest, vault: &VaultSummary) -> String {
-    let (cluster, place) = (&manifest.cluster, &vault.place);
+    let (cluster, metadata) = (&manifest.cluster, &vault.metadata);
     let (height, hash) = (vault.blocks - 1, &vault.block_hash);
-    format!("restored from {cluster} {}/{} block {height} {hash}", place.namespace, place.vault)
+    format!(
+        "restored from {cluster} {}/{} block {height} {hash}",
+        metadata.namespace, metadata.vault
+    )
 }
 
 fn taken(name: &str) -> Failure {
@@ -144,7 +148,7 @@ async fn existing(
     let own = VaultRef { namespace, vault: VaultId(0) };
     let others = client.vaults(Some(namespace)).await?;
     for vault in std::iter::once(own).chain(others.iter().map(|one| one.vault)) {
-        let source = vaults.iter().find(|one| one.place.vault == vault.vault.0);
+        let source = vaults.iter().find(|one| one.metadata.vault == vault.vault.0);
         let source = source.ok_or_else(|| taken(name))?;
         let has_blocks = client.tip(vault).await?.height > 0;
         let import = client.import(vault, &import_name(manifest, source)).await?;
@@ -163,9 +167,9 @@ async fn import(
     source: &VaultSummary,
     content: Content,
 ) -> Result<u64, Failure> {
-    let vault = VaultRef { namespace, vault: VaultId(source.place.vault) };
+    let vault = VaultRef { namespace, vault: VaultId(source.metadata.vault) };
     if vault.vault != VaultId(0) {
-        client.ensure_vault(vault, source.place.retention_blocks).await?;
+        client.ensure_vault(vault, source.metadata.retention_blocks).await?;
     }
     let mut import = client.import(vault, &import_name(manifest, source)).await?;
     let durable = import.durable();

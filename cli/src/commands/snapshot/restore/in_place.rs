@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use ledger_backup::{Content, Item, Manifest, Part, VaultSummary, operation};
 use ledger_client::{BlockBytes, Client, Consistency, Reason};
 use ledger_proof::system_entity::{CLUSTER_KEY, ClusterEntity, SystemEntity as _};
 use ledger_proof::{BlockHeader, SavedBlock, Transaction, hash};
@@ -14,14 +15,13 @@ use ledger_types::{Operation, StateKey, VaultRef};
 use serde::Serialize;
 
 use super::Job;
-use crate::archive::{Content, Item, Manifest, Part, VaultSummary, operation};
 use crate::commands::snapshot::{data_vaults, parts};
 use crate::failure::Failure;
 use crate::progress_display::ProgressDisplay;
 use crate::{output, time};
 
 /// Maximum number of operations per transaction.
-const CHUNK_OPERATIONS: usize = 1_000;
+const CHUNK_OPERATIONS: usize = 250;
 /// Target size of a transaction's values in bytes. A transaction ends with the operation that reaches it.
 const CHUNK_BYTES: usize = 1024 * 1024;
 
@@ -47,8 +47,8 @@ pub(super) async fn run(job: Job<'_>) -> Result<(), Failure> {
     let display = ProgressDisplay::without_end("comparing the vaults with the snapshot");
     for vault in vaults {
         // With `--vault`, nothing else may change, not even the namespace-level entities.
-        if options.vault.is_none_or(|only| only == vault.place.vault) {
-            changed.insert(vault.place.vault_ref(), changed_since(client, vault).await?);
+        if options.vault.is_none_or(|only| only == vault.metadata.vault) {
+            changed.insert(vault.metadata.vault_ref(), changed_since(client, vault).await?);
         }
     }
     if options.namespace.is_none() {
@@ -59,8 +59,8 @@ pub(super) async fn run(job: Job<'_>) -> Result<(), Failure> {
     let (mut parts, mut earlier) = (parts(&options.file, input), None);
     while let Some(part) = parts.recv().await {
         match part? {
-            Part::Vault(place) => {
-                let current = changed.remove(&place.vault_ref());
+            Part::Vault(metadata) => {
+                let current = changed.remove(&metadata.vault_ref());
                 earlier = current.map(|current: Content| (current, Content::default()));
             }
             Part::Blocks(blocks) => {
@@ -72,7 +72,7 @@ pub(super) async fn run(job: Job<'_>) -> Result<(), Failure> {
             Part::End(vault, _) => {
                 let Some((current, earlier)) = earlier.take() else { continue };
                 let (vault, operations) =
-                    (vault.place.vault_ref(), differences(current, earlier, now_s));
+                    (vault.metadata.vault_ref(), differences(current, earlier, now_s));
                 rows.push(vec![vault.to_string(), operations.len().to_string()]);
                 all.push(RevertedVault { vault: vault.to_string(), changes: operations.len() });
                 if !options.dry_run {
@@ -104,7 +104,7 @@ async fn confirm(client: &Client, given: Option<&str>) -> Result<(), Failure> {
 
 /// Returns the keys modified since the snapshot. Fails if the vault's chain does not extend the snapshot's.
 async fn changed_since(client: &Client, vault: &VaultSummary) -> Result<Content, Failure> {
-    let (name, place) = (vault.place.vault_ref(), &vault.place);
+    let (name, metadata) = (vault.metadata.vault_ref(), &vault.metadata);
     // A linearizable read returns a height that includes every acknowledged write.
     let height = match client.read(name, "snapshot", Consistency::Linearizable).await {
         Err(error)
@@ -115,11 +115,11 @@ async fn changed_since(client: &Client, vault: &VaultSummary) -> Result<Content,
             ) =>
         {
             let what = format!("vault {name} no longer exists, and its ID cannot be reused");
-            let only = match place.vault {
+            let only = match metadata.vault {
                 0 => String::new(),
                 vault => format!(" --vault {vault}"),
             };
-            let advice = format!("restore it with --namespace {:?}{only} --as NAME", place.name);
+            let advice = format!("restore it with --namespace {:?}{only} --as NAME", metadata.name);
             return Err(Failure::failed(format!("{what}: {advice}")));
         }
         read => read?.height,
@@ -159,7 +159,7 @@ async fn report_new_vaults(
     manifest: &Manifest,
     display: &ProgressDisplay,
 ) -> Result<(), Failure> {
-    let is_known = |vault| data_vaults(manifest).any(|one| one.place.vault_ref() == vault);
+    let is_known = |vault| data_vaults(manifest).any(|one| one.metadata.vault_ref() == vault);
     for vault in client.vaults(None).await?.iter().filter(|one| !is_known(one.vault)) {
         display.complain(&format!(
             "vault {} is not in the snapshot and is left unchanged",

@@ -6,7 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::archive::{Manifest, VaultMetadata, VaultSummary};
+use ledger_backup::{Manifest, VaultMetadata, VaultSummary};
+
 use crate::commands::snapshot::{data_vaults, namespaces};
 use crate::failure::Failure;
 use crate::names::{self, NamespaceChoice};
@@ -20,29 +21,29 @@ pub(super) fn selected<'a>(
     let Some(requested) = namespace else { return Ok(data_vaults(manifest).collect()) };
     let id = namespace_id(manifest, requested)?;
     let mut vaults: Vec<&VaultSummary> =
-        data_vaults(manifest).filter(|one| one.place.namespace == id).collect();
+        data_vaults(manifest).filter(|one| one.metadata.namespace == id).collect();
     let Some(vault) = vault else { return Ok(vaults) };
-    if !vaults.iter().any(|one| one.place.vault == vault) {
-        let there: Vec<String> = vaults.iter().map(|one| one.place.vault.to_string()).collect();
+    if !vaults.iter().any(|one| one.metadata.vault == vault) {
+        let there: Vec<String> = vaults.iter().map(|one| one.metadata.vault.to_string()).collect();
         return Err(Failure::failed(format!(
             "namespace {requested:?} has no vault {vault} in the snapshot; it has {}",
             there.join(", ")
         )));
     }
-    vaults.retain(|one| [0, vault].contains(&one.place.vault));
+    vaults.retain(|one| [0, vault].contains(&one.metadata.vault));
     Ok(vaults)
 }
 
 /// Resolves a namespace argument against the snapshot.
 fn namespace_id(manifest: &Manifest, requested: &str) -> Result<u64, Failure> {
     let choice = names::namespace(requested);
-    let is_meant = |place: &VaultMetadata| match choice {
-        NamespaceChoice::Id(id) => place.namespace == id.0,
-        NamespaceChoice::Name(name) => place.name == name,
-        NamespaceChoice::Either(id) => place.namespace == id.0 || place.name == requested,
+    let is_meant = |metadata: &VaultMetadata| match choice {
+        NamespaceChoice::Id(id) => metadata.namespace == id.0,
+        NamespaceChoice::Name(name) => metadata.name == name,
+        NamespaceChoice::Either(id) => metadata.namespace == id.0 || metadata.name == requested,
     };
-    let vaults = data_vaults(manifest).filter(|one| is_meant(&one.place));
-    let found: BTreeSet<u64> = vaults.map(|one| one.place.namespace).collect();
+    let vaults = data_vaults(manifest).filter(|one| is_meant(&one.metadata));
+    let found: BTreeSet<u64> = vaults.map(|one| one.metadata.namespace).collect();
     let mut ids = found.iter();
     match (ids.next(), ids.next()) {
         (Some(id), None) => Ok(*id),
@@ -68,9 +69,9 @@ mod tests {
     use crate::failure::USAGE;
 
     /// Builds a manifest from (namespace ID, namespace name, vault ID) triples.
-    fn manifest(places: &[(u64, &str, u64)]) -> Manifest {
+    fn manifest(entries: &[(u64, &str, u64)]) -> Manifest {
         let vault = |(namespace, name, vault): &(u64, &str, u64)| VaultSummary {
-            place: VaultMetadata {
+            metadata: VaultMetadata {
                 namespace: *namespace,
                 name: (*name).to_owned(),
                 vault: *vault,
@@ -88,7 +89,7 @@ mod tests {
             domain: String::new(),
             next_namespace: 100,
             proofs: [String::new(), String::new()],
-            vaults: places.iter().map(vault).collect(),
+            vaults: entries.iter().map(vault).collect(),
         }
     }
 
@@ -100,14 +101,14 @@ mod tests {
     ) -> Result<String, String> {
         let vaults = selected(manifest, namespace, vault);
         let vaults = vaults.map_err(|failure| failure.message().to_owned())?;
-        let vaults = vaults.iter().map(|one| one.place.vault_ref().to_string());
+        let vaults = vaults.iter().map(|one| one.metadata.vault_ref().to_string());
         Ok(vaults.collect::<Vec<_>>().join(" "))
     }
 
     #[test]
     fn selection_resolves_names_in_snapshot() {
-        let places = [(0, "", 0), (1, "acme", 0), (1, "acme", 1), (1, "acme", 4), (7, "9", 0)];
-        let snapshot = manifest(&places);
+        let entries = [(0, "", 0), (1, "acme", 0), (1, "acme", 1), (1, "acme", 4), (7, "9", 0)];
+        let snapshot = manifest(&entries);
         let cases = [
             (None, None, "1/0 1/1 1/4 7/0"),
             (Some("acme"), None, "1/0 1/1 1/4"),

@@ -7,6 +7,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Instant;
 
+use ledger_backup::{Manifest, Part, VaultMetadata, VaultSummary};
 use ledger_client::{Client, ClientError, Namespace, Reason};
 use ledger_proof::SavedBlock;
 use ledger_proto::v1::{NamespaceStatus, RestoreBlocksResponse, RestoreEnd, RestoreVaultRequest};
@@ -16,7 +17,6 @@ use serde::Serialize;
 use tokio::task::JoinHandle;
 
 use super::{Job, RestoreOptions};
-use crate::archive::{Manifest, Part, VaultMetadata, VaultSummary};
 use crate::commands::snapshot::{data_vaults, namespaces, parts};
 use crate::failure::Failure;
 use crate::output;
@@ -45,7 +45,8 @@ struct RestoreReport {
 pub(super) async fn run(job: Job<'_>) -> Result<(), Failure> {
     let Job { client, options, input, snapshot, vaults, format } = job;
     let (began, manifest) = (Instant::now(), &snapshot.manifest);
-    let largest_block = |one: &&VaultSummary| snapshot.largest_blocks.get(&one.place.vault_ref());
+    let largest_block =
+        |one: &&VaultSummary| snapshot.largest_blocks.get(&one.metadata.vault_ref());
     let largest_block = vaults.iter().filter_map(largest_block).max();
     if largest_block.is_some_and(|bytes| *bytes > REQUEST_BYTES_MAX - REQUEST_OVERHEAD_BYTES) {
         return Err(Failure::failed(
@@ -68,7 +69,7 @@ pub(super) async fn run(job: Job<'_>) -> Result<(), Failure> {
         }
         already_there = Some(restore.already_there);
     }
-    let namespaces: BTreeSet<u64> = vaults.iter().map(|vault| vault.place.namespace).collect();
+    let namespaces: BTreeSet<u64> = vaults.iter().map(|vault| vault.metadata.namespace).collect();
     let (namespaces, vaults) = (namespaces.len(), vaults.len());
     let json = RestoreReport {
         dry_run: options.dry_run,
@@ -123,11 +124,12 @@ async fn check_target(client: &Client, manifest: &Manifest) -> Result<(), Failur
         if is_deleted(&namespace) || ours.get(&namespace.id.0) != Some(&namespace.name.as_str()) {
             return Err(rejected());
         }
-        let its = data_vaults(manifest).filter(|one| one.place.namespace == namespace.id.0);
-        for vault in its.filter(|one| one.place.vault == 0) {
+        let its = data_vaults(manifest).filter(|one| one.metadata.namespace == namespace.id.0);
+        for vault in its.filter(|one| one.metadata.vault == 0) {
             // The vault exists, so this request is a no-op.
-            let (place, number) = (to_restore(&vault.place, manifest), vault.place.vault_ref());
-            client.restore_vault(number, place).await.map_err(of_other_data)?;
+            let (metadata, number) =
+                (to_restore(&vault.metadata, manifest), vault.metadata.vault_ref());
+            client.restore_vault(number, metadata).await.map_err(of_other_data)?;
             let reached = client.restore_blocks(number, Vec::new(), None).await?;
             if reached.finished {
                 // Fails if the vault was restored from a different snapshot.
@@ -140,13 +142,13 @@ async fn check_target(client: &Client, manifest: &Manifest) -> Result<(), Failur
     Ok(())
 }
 
-fn to_restore(place: &VaultMetadata, manifest: &Manifest) -> RestoreVaultRequest {
+fn to_restore(metadata: &VaultMetadata, manifest: &Manifest) -> RestoreVaultRequest {
     RestoreVaultRequest {
-        name: place.name.clone(),
-        retention_blocks: place.retention_blocks,
-        log_epoch: place.log_epoch,
+        name: metadata.name.clone(),
+        retention_blocks: metadata.retention_blocks,
+        log_epoch: metadata.log_epoch,
         next_namespace_id: manifest.next_namespace,
-        next_vault_id: place.next_vault,
+        next_vault_id: metadata.next_vault,
         ..RestoreVaultRequest::default()
     }
 }
@@ -225,11 +227,11 @@ impl RestoringVault {
 impl Restore<'_> {
     async fn take(&mut self, part: Part) -> Result<(), Failure> {
         match part {
-            Part::Vault(place) if !self.is_wanted(place.vault_ref()) => {
+            Part::Vault(metadata) if !self.is_wanted(metadata.vault_ref()) => {
                 self.vault = None;
                 Ok(())
             }
-            Part::Vault(place) => self.begin(&place).await,
+            Part::Vault(metadata) => self.begin(&metadata).await,
             Part::Blocks(blocks) => self.add(blocks).await,
             Part::End(vault, checkpoint_hash) => self.end(&vault, checkpoint_hash).await,
         }
@@ -238,12 +240,12 @@ impl Restore<'_> {
     /// True if the vault is selected. `_system` is specific to its cluster and is never selected, nor is an incomplete
     /// vault.
     fn is_wanted(&self, vault: VaultRef) -> bool {
-        self.vaults.binary_search_by_key(&vault, |one| one.place.vault_ref()).is_ok()
+        self.vaults.binary_search_by_key(&vault, |one| one.metadata.vault_ref()).is_ok()
     }
 
-    async fn begin(&mut self, place: &VaultMetadata) -> Result<(), Failure> {
-        let vault = place.vault_ref();
-        let is_new = self.client.restore_vault(vault, to_restore(place, self.manifest)).await?;
+    async fn begin(&mut self, metadata: &VaultMetadata) -> Result<(), Failure> {
+        let vault = metadata.vault_ref();
+        let is_new = self.client.restore_vault(vault, to_restore(metadata, self.manifest)).await?;
         let known = match is_new {
             true => 0,
             false => {

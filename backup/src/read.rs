@@ -6,113 +6,72 @@
 //! archive twice.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufRead as _, BufReader, Read};
+use std::io::{BufRead as _, BufReader, Read};
 
 use flate2::bufread::GzDecoder;
-use ledger_client::{SavedProof, SavedProofError, VerificationError, VerifiedValues};
-use ledger_proof::system_entity::{
-    CLUSTER_KEY, ClusterEntity, NamespaceEntity, SequenceEntity, SystemEntity, VaultEntity,
-    namespace_key, sequence_key, vault_key,
-};
+use ledger_proof::system_entity::{ClusterEntity, SequenceEntity, SystemEntity};
 use ledger_proof::{
-    BlockHeader, DecodeError, Reader, SavedBlock, TimeRule, TrustBundle, VerifiedValue,
+    BlockHeader, Reader, SavedBlock, SavedProof, SignedNote, TimeRule, TrustBundle,
+    VerifiedCheckpoint, VerifiedValue, VerifiedValues,
 };
-use ledger_types::{StateKey, VaultRef};
-use thiserror::Error;
+use ledger_types::{Digest, StateKey, VaultRef};
 
-use super::lineage::Lineage;
-use super::write::{chunk_summary, header, json, sha256, summary};
-use super::{
-    BUNDLE, CLUSTER, Chain, FILE_BYTES_MAX, FORMAT, HEAD, Head, MANIFEST, Manifest, VaultMetadata,
-    VaultSummary, chunk_name, deleted_name, folder,
+use crate::chain::Chain;
+use crate::entry::{
+    BUNDLE, CLUSTER, FILE_BYTES_MAX, FORMAT, HEAD, Head, MANIFEST, chunk_name, deleted_name,
+    folder, header, json, sha256,
+};
+use crate::error::ReadError;
+use crate::lineage::Lineage;
+use crate::manifest::{
+    ChunkSummary, Manifest, VaultMetadata, VaultSummary, cluster_keys, vault_metadata_keys,
 };
 
 const BUFFER_BYTES: usize = 256 * 1024;
 /// Size of a tar block. An archive ends with two zero blocks, and the tar reader consumes only the first.
 const TAR_BLOCK_BYTES: usize = 512;
 
-/// Reason why a snapshot was rejected.
-#[derive(Debug, Error)]
-pub(crate) enum Fault {
-    /// The archive file cannot be read.
-    #[error(transparent)]
-    File(io::Error),
-    /// The file is not a snapshot, or has an unsupported format version.
-    #[error("not a snapshot, or unsupported snapshot format: {0}")]
-    Foreign(String),
-    /// An entry is missing or was modified.
-    #[error("snapshot is corrupt: {0}")]
-    Corrupt(String),
-    /// A proof failed verification.
-    #[error("failed to verify {what}: {source}")]
-    Unproved {
-        /// Name of the proof's entry.
-        what: String,
-        /// The verification error.
-        source: VerificationError,
-    },
-    /// The snapshot was not signed by the cluster of the given trust bundle.
-    #[error(
-        "snapshot is signed by another cluster, or by earlier voters than those in the trust bundle: use a trust \
-         file from the time of the snapshot"
-    )]
-    Untrusted,
-    /// The consumer stopped reading.
-    #[error("read was cancelled")]
-    Stopped,
-}
-
-impl Fault {
-    fn of_read(error: io::Error) -> Fault {
-        match error.kind() {
-            io::ErrorKind::InvalidData
-            | io::ErrorKind::InvalidInput
-            | io::ErrorKind::UnexpectedEof
-            | io::ErrorKind::Other => Fault::Corrupt(error.to_string()),
-            _ => Fault::File(error),
-        }
-    }
-
-    fn decode(what: &str, error: &DecodeError) -> Fault {
-        Fault::Corrupt(format!("{what}: {error}"))
-    }
-}
-
 /// An event from reading a snapshot, in archive order.
 #[derive(Debug)]
-pub(crate) enum Part {
+pub enum Part {
     /// Start of a vault.
     Vault(VaultMetadata),
     /// The vault's next blocks, both in wire encoding and decoded.
     Blocks(Vec<(Vec<u8>, SavedBlock)>),
     /// End of a vault whose blocks match its signed checkpoint, with the hash of the checkpoint's text. Not emitted for
     /// a vault that was deleted during the backup.
-    End(VaultSummary, ledger_types::Digest),
+    End(VaultSummary, Digest),
 }
 
 /// A fully read and verified snapshot.
 #[derive(Clone, Debug)]
-pub(crate) struct Snapshot {
-    pub(crate) manifest: Manifest,
+pub struct Snapshot {
+    /// The manifest, which matches the content.
+    pub manifest: Manifest,
     /// The trust bundle whose voters signed the snapshot.
-    pub(crate) bundle: TrustBundle,
+    pub bundle: TrustBundle,
     /// Encoded size of each vault's largest block, in bytes.
-    pub(crate) largest_blocks: BTreeMap<VaultRef, usize>,
+    pub largest_blocks: BTreeMap<VaultRef, usize>,
     /// Header of each vault's last block.
-    pub(crate) last_headers: BTreeMap<VaultRef, BlockHeader>,
+    pub last_headers: BTreeMap<VaultRef, BlockHeader>,
 }
 
 /// Reads and verifies a snapshot, and passes each part to `take`. If `trusted` is given, the snapshot must come from
-/// that cluster.
-pub(crate) fn read(
+/// that cluster; otherwise it is only checked against the trust bundle that it contains.
+///
+/// # Errors
+///
+/// Stops at the first error, including one from `take`, which can return [`ReadError::Cancelled`]. The parts that
+/// `take` has received until then must be discarded.
+pub fn read(
     input: impl Read,
     trusted: Option<&TrustBundle>,
-    take: &mut dyn FnMut(Part) -> Result<(), Fault>,
-) -> Result<Snapshot, Fault> {
+    take: &mut dyn FnMut(Part) -> Result<(), ReadError>,
+) -> Result<Snapshot, ReadError> {
     let file = BufReader::with_capacity(BUFFER_BYTES, input);
     let mut archive = tar::Archive::new(GzDecoder::new(file));
     // Without raw mode, the tar crate buffers extension headers of unbounded size.
-    let entries = archive.entries().map_err(Fault::of_read)?.raw(true);
+    let entries = archive.entries().map_err(ReadError::of_read)?.raw(true);
     let snapshot = Files { entries, peeked: None }.snapshot(trusted, take)?;
     // Neither the tar nor the gzip layer may have trailing data.
     let mut rest = Vec::new();
@@ -120,11 +79,11 @@ pub(crate) fn read(
     (&mut decoder)
         .take(2 * TAR_BLOCK_BYTES as u64)
         .read_to_end(&mut rest)
-        .map_err(Fault::of_read)?;
+        .map_err(ReadError::of_read)?;
     let mut file = decoder.into_inner();
-    let is_at_end = file.fill_buf().map_err(Fault::File)?.is_empty();
+    let is_at_end = file.fill_buf().map_err(ReadError::Io)?.is_empty();
     if rest != [0; TAR_BLOCK_BYTES] || !is_at_end {
-        return Err(Fault::Corrupt("trailing data after the end of the archive".to_owned()));
+        return Err(ReadError::Corrupt("trailing data after the end of the archive".to_owned()));
     }
     Ok(snapshot)
 }
@@ -137,48 +96,52 @@ struct Files<'a, R: Read> {
 }
 
 impl<R: Read> Files<'_, R> {
-    fn next(&mut self) -> Result<(String, Vec<u8>), Fault> {
+    fn next(&mut self) -> Result<(String, Vec<u8>), ReadError> {
         if let Some(peeked) = self.peeked.take() {
             return Ok(peeked);
         }
-        let ended = || Fault::Corrupt("unexpected end of archive".to_owned());
-        let mut entry = self.entries.next().ok_or_else(ended)?.map_err(Fault::of_read)?;
+        let ended = || ReadError::Corrupt("unexpected end of archive".to_owned());
+        let mut entry = self.entries.next().ok_or_else(ended)?.map_err(ReadError::of_read)?;
         let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
         let size = entry.size();
         let is_ours =
             header(&name, size).is_ok_and(|ours| ours.as_bytes() == entry.header().as_bytes());
         if !is_ours || size > FILE_BYTES_MAX {
-            return Err(Fault::Corrupt(format!("invalid header or size of entry {name:?}")));
+            return Err(ReadError::Corrupt(format!("invalid header or size of entry {name:?}")));
         }
         let mut bytes = Vec::new();
-        entry.read_to_end(&mut bytes).map_err(Fault::of_read)?;
+        entry.read_to_end(&mut bytes).map_err(ReadError::of_read)?;
         if bytes.len() as u64 == size { Ok((name, bytes)) } else { Err(ended()) }
     }
 
-    fn expect(&mut self, name: &str) -> Result<Vec<u8>, Fault> {
+    fn expect(&mut self, name: &str) -> Result<Vec<u8>, ReadError> {
         match self.next()? {
             (found, bytes) if found == name => Ok(bytes),
-            (found, _) => Err(Fault::Corrupt(format!("expected entry {name:?}, found {found:?}"))),
+            (found, _) => {
+                Err(ReadError::Corrupt(format!("expected entry {name:?}, found {found:?}")))
+            }
         }
     }
 
     fn snapshot(
         &mut self,
         trusted: Option<&TrustBundle>,
-        take: &mut dyn FnMut(Part) -> Result<(), Fault>,
-    ) -> Result<Snapshot, Fault> {
-        let foreign = |error: &dyn std::fmt::Display| Fault::Foreign(error.to_string());
-        let bytes = self.expect(HEAD).map_err(|fault| match fault {
-            // An I/O error says nothing about the format.
-            Fault::File(_) => fault,
-            fault => foreign(&fault),
+        take: &mut dyn FnMut(Part) -> Result<(), ReadError>,
+    ) -> Result<Snapshot, ReadError> {
+        let unsupported =
+            |error: &dyn std::fmt::Display| ReadError::UnsupportedFormat(error.to_string());
+        let bytes = self.expect(HEAD).map_err(|error| match error {
+            // An I/O error does not imply an unsupported format.
+            ReadError::Io(_) => error,
+            error => unsupported(&error),
         })?;
-        let head: Head = serde_json::from_slice(&bytes).map_err(|error| foreign(&error))?;
+        let head: Head = serde_json::from_slice(&bytes).map_err(|error| unsupported(&error))?;
         if head.format != FORMAT || json(&head) != bytes {
-            return Err(Fault::Foreign(format!("format version {}", head.format)));
+            return Err(ReadError::UnsupportedFormat(format!("format version {}", head.format)));
         }
         let bytes = self.expect(BUNDLE)?;
-        let bundle = TrustBundle::decode(&bytes).map_err(|error| Fault::decode(BUNDLE, &error))?;
+        let bundle =
+            TrustBundle::decode(&bytes).map_err(|error| ReadError::decode(BUNDLE, &error))?;
         let mut lineage = trusted.map(|trusted| Lineage::new(trusted, &bundle));
         let (keys, proof) = (cluster_keys(), self.expect(CLUSTER)?);
         let proofs = [sha256(&bytes), sha256(&proof)];
@@ -194,7 +157,7 @@ impl<R: Read> Files<'_, R> {
             }
             let vault = vault_of(&name);
             if vault.is_some() && last >= vault {
-                return Err(Fault::Corrupt(format!("entry {name:?} is out of order")));
+                return Err(ReadError::Corrupt(format!("entry {name:?} is out of order")));
             }
             last = vault;
             self.peeked = Some((name, bytes));
@@ -211,11 +174,11 @@ impl<R: Read> Files<'_, R> {
             vaults.extend(self.vault(&bundle, &mut largest_blocks, &mut follow)?);
             // `_system` comes first.
             if lineage.take().is_some_and(|lineage| !lineage.is_proved()) {
-                return Err(Fault::Untrusted);
+                return Err(ReadError::Untrusted);
             }
         };
         if vaults.is_empty() {
-            return Err(Fault::Corrupt("the _system vault is missing".to_owned()));
+            return Err(ReadError::Corrupt("the _system vault is missing".to_owned()));
         }
         let manifest = Manifest {
             created_at: head.created_at,
@@ -226,10 +189,10 @@ impl<R: Read> Files<'_, R> {
             vaults,
         };
         if json(&manifest) != written {
-            return Err(Fault::Corrupt("the manifest does not match the content".to_owned()));
+            return Err(ReadError::Corrupt("the manifest does not match the content".to_owned()));
         }
         if self.entries.next().is_some() {
-            return Err(Fault::Corrupt("unexpected entry after the manifest".to_owned()));
+            return Err(ReadError::Corrupt("unexpected entry after the manifest".to_owned()));
         }
         Ok(Snapshot { manifest, bundle, largest_blocks, last_headers })
     }
@@ -239,24 +202,23 @@ impl<R: Read> Files<'_, R> {
         &mut self,
         bundle: &TrustBundle,
         largest_blocks: &mut BTreeMap<VaultRef, usize>,
-        take: &mut dyn FnMut(Part) -> Result<(), Fault>,
-    ) -> Result<Option<VaultSummary>, Fault> {
+        take: &mut dyn FnMut(Part) -> Result<(), ReadError>,
+    ) -> Result<Option<VaultSummary>, ReadError> {
         let (name, bytes) = self.next()?;
-        let vault =
-            vault_of(&name).ok_or_else(|| Fault::Corrupt(format!("unexpected entry {name:?}")))?;
+        let vault = vault_of(&name)
+            .ok_or_else(|| ReadError::Corrupt(format!("unexpected entry {name:?}")))?;
         let mut proofs = Vec::new();
-        let place = match name.ends_with("/place.proof") {
+        let metadata = match name.ends_with("/place.proof") {
             true => {
                 proofs.push(sha256(&bytes));
-                place(&bytes, bundle, vault, &name)?
+                vault_metadata(&bytes, bundle, vault, &name)?
             }
             false if vault == VaultRef::SYSTEM => {
                 self.peeked = Some((name, bytes));
-                let log_epoch = bundle.system_log_epoch;
-                VaultMetadata { log_epoch, ..VaultMetadata::default() }
+                VaultMetadata::system(bundle.system_log_epoch)
             }
             false => {
-                return Err(Fault::Corrupt(format!("place.proof of vault {vault} is missing")));
+                return Err(ReadError::Corrupt(format!("place.proof of vault {vault} is missing")));
             }
         };
         let tip = format!("{}/tip.proof", folder(vault));
@@ -264,8 +226,8 @@ impl<R: Read> Files<'_, R> {
         proofs.push(sha256(&proof));
         let signed = tip_values(&proof, bundle, vault, &tip)?.proved.block.checkpoint;
         let text_hash = checkpoint_hash(&signed)
-            .ok_or_else(|| Fault::Corrupt(format!("{tip}: the checkpoint is missing")))?;
-        take(Part::Vault(place.clone()))?;
+            .ok_or_else(|| ReadError::Corrupt(format!("{tip}: the checkpoint is missing")))?;
+        take(Part::Vault(metadata.clone()))?;
         let (mut chain, mut chunks, mut largest) = (Chain::new(vault, signed), Vec::new(), 0);
         while chain.size() < chain.signed_size() {
             let first = chain.size();
@@ -275,12 +237,12 @@ impl<R: Read> Files<'_, R> {
             }
             self.peeked = Some(next);
             let bytes = self.expect(&chunk_name(vault, first))?;
-            let blocks = blocks(&bytes, &mut chain).map_err(Fault::Corrupt)?;
+            let blocks = blocks(&bytes, &mut chain)?;
             largest = blocks.iter().map(|(bytes, _)| bytes.len()).fold(largest, usize::max);
-            chunks.push(chunk_summary(blocks.len() as u64, &bytes));
+            chunks.push(ChunkSummary::new(blocks.len() as u64, &bytes));
             take(Part::Blocks(blocks))?;
         }
-        let summary = summary(place, &chain, proofs, chunks).map_err(Fault::Corrupt)?;
+        let summary = chain.summary(metadata, proofs, chunks)?;
         largest_blocks.insert(vault, largest);
         take(Part::End(summary.clone(), text_hash))?;
         Ok(Some(summary))
@@ -295,15 +257,20 @@ fn vault_of(name: &str) -> Option<VaultRef> {
 }
 
 /// Decodes the blocks of a chunk, and returns each with its encoded bytes.
-fn blocks(bytes: &[u8], chain: &mut Chain) -> Result<Vec<(Vec<u8>, SavedBlock)>, String> {
+fn blocks(bytes: &[u8], chain: &mut Chain) -> Result<Vec<(Vec<u8>, SavedBlock)>, ReadError> {
     let (mut reader, mut blocks) = (Reader::new(bytes), Vec::new());
     while reader.remaining() > 0 {
         let start = bytes.len() - reader.remaining();
-        let block = SavedBlock::read(&mut reader).map_err(|error| error.to_string())?;
+        let block =
+            SavedBlock::read(&mut reader).map_err(|error| ReadError::Corrupt(error.to_string()))?;
         chain.add(&block)?;
         blocks.push((bytes[start..bytes.len() - reader.remaining()].to_vec(), block));
     }
-    if blocks.is_empty() { Err("empty chunk of blocks".to_owned()) } else { Ok(blocks) }
+    if blocks.is_empty() {
+        Err(ReadError::Corrupt("empty chunk of blocks".to_owned()))
+    } else {
+        Ok(blocks)
+    }
 }
 
 /// Verifies a saved proof of a vault and returns its values. Freshness is not checked, because the signatures are as
@@ -313,14 +280,14 @@ fn tip_values(
     bundle: &TrustBundle,
     vault: VaultRef,
     name: &str,
-) -> Result<VerifiedValues, Fault> {
-    let unproved =
-        |error: SavedProofError| Fault::Unproved { what: name.to_owned(), source: error.into() };
+) -> Result<VerifiedValues, ReadError> {
+    let invalid = |source| ReadError::InvalidProof { entry: name.to_owned(), source };
     let verified = SavedProof::decode(proof).and_then(|proof| proof.verify(bundle, TimeRule::Any));
-    let values = verified.map_err(unproved)?.into_values();
+    let values = verified.map_err(invalid)?.into_values();
     let values = values.filter(|values| values.vault == vault && values.at_height.is_none());
-    values
-        .ok_or_else(|| Fault::Corrupt(format!("{name} is not a proof of the vault's latest state")))
+    values.ok_or_else(|| {
+        ReadError::Corrupt(format!("{name} is not a proof of the vault's latest state"))
+    })
 }
 
 /// Like `tip_values`, for a proof of exactly these `_system` entities.
@@ -329,64 +296,41 @@ fn proved(
     bundle: &TrustBundle,
     keys: &[String],
     name: &str,
-) -> Result<Vec<VerifiedValue>, Fault> {
+) -> Result<Vec<VerifiedValue>, ReadError> {
     let values = tip_values(proof, bundle, VaultRef::SYSTEM, name)?;
     let keys: Vec<StateKey> = keys.iter().map(|key| StateKey::entity(key)).collect();
     match values.keys == keys {
         true => Ok(values.proved.values),
-        false => Err(Fault::Corrupt(format!("{name} covers the wrong keys"))),
+        false => Err(ReadError::Corrupt(format!("{name} covers the wrong keys"))),
     }
 }
 
-fn entity<E: SystemEntity>(values: &[VerifiedValue], place: usize, name: &str) -> Result<E, Fault> {
-    match values.get(place) {
+fn entity<E: SystemEntity>(
+    values: &[VerifiedValue],
+    index: usize,
+    name: &str,
+) -> Result<E, ReadError> {
+    match values.get(index) {
         Some(VerifiedValue::Present { value, .. }) => {
-            E::decode(value).map_err(|error| Fault::decode(name, &error))
+            E::decode(value).map_err(|error| ReadError::decode(name, &error))
         }
-        _ => Err(Fault::Corrupt(format!("{name} shows that a required entity is absent"))),
+        _ => Err(ReadError::Corrupt(format!("{name} shows that a required entity is absent"))),
     }
 }
 
-/// Returns the `_system` keys of the cluster entity and of the namespace ID sequence.
-pub(crate) fn cluster_keys() -> [String; 2] {
-    [CLUSTER_KEY.to_owned(), sequence_key("namespace")]
-}
-
-/// Returns the `_system` keys that describe a vault: its namespace, the vault, and the namespace's vault ID sequence.
-pub(crate) fn vault_metadata_keys(vault: VaultRef) -> [String; 3] {
-    let counter = sequence_key(&format!("vault/{}", vault.namespace));
-    [namespace_key(vault.namespace), vault_key(vault), counter]
-}
-
-/// Builds a `VaultMetadata` from the three entities of `vault_metadata_keys`.
-pub(crate) fn place_of(
-    namespace: &NamespaceEntity,
-    entity: &VaultEntity,
-    counter: SequenceEntity,
-) -> VaultMetadata {
-    VaultMetadata {
-        namespace: entity.vault.namespace.0,
-        name: namespace.name.clone(),
-        vault: entity.vault.vault.0,
-        retention_blocks: entity.retention_blocks,
-        log_epoch: entity.log_epoch,
-        next_vault: counter.next,
-    }
-}
-
-fn place(
+fn vault_metadata(
     proof: &[u8],
     bundle: &TrustBundle,
     vault: VaultRef,
     name: &str,
-) -> Result<VaultMetadata, Fault> {
+) -> Result<VaultMetadata, ReadError> {
     let values = proved(proof, bundle, &vault_metadata_keys(vault), name)?;
     let (namespace, vault) = (entity(&values, 0, name)?, entity(&values, 1, name)?);
-    Ok(place_of(&namespace, &vault, entity(&values, 2, name)?))
+    Ok(VaultMetadata::new(&namespace, &vault, entity(&values, 2, name)?))
 }
 
 /// Returns the hash of a signed checkpoint's text, which a restored chain uses to refer to it.
-fn checkpoint_hash(signed: &ledger_proof::VerifiedCheckpoint) -> Option<ledger_types::Digest> {
-    let note = ledger_proof::SignedNote::parse(&signed.note).ok()?;
+fn checkpoint_hash(signed: &VerifiedCheckpoint) -> Option<Digest> {
+    let note = SignedNote::parse(&signed.note).ok()?;
     Some(note.checkpoint().ok()?.text_hash())
 }

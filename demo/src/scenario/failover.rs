@@ -10,7 +10,7 @@ use ledger_client::Client;
 use ledger_types::{Operation, VaultRef};
 use tokio::task::JoinSet;
 
-use crate::failure::Failure;
+use super::error::DemoError;
 
 pub(super) const PULSE_PREFIX: &str = "pulse/";
 /// Interval between two writes of a writer.
@@ -33,7 +33,7 @@ pub(super) struct VaultPulse {
 pub(super) struct Pulse {
     stop: Arc<AtomicBool>,
     counts: BTreeMap<VaultRef, Arc<AtomicU64>>,
-    writers: JoinSet<Result<(VaultRef, VaultPulse), Failure>>,
+    writers: JoinSet<Result<(VaultRef, VaultPulse), DemoError>>,
 }
 
 /// Returns the key of a writer's `number`th write.
@@ -55,7 +55,7 @@ impl Pulse {
     }
 
     /// Waits until every vault has acknowledged `more` further writes.
-    pub(super) async fn wait_progress(&mut self, more: u64) -> Result<(), Failure> {
+    pub(super) async fn wait_progress(&mut self, more: u64) -> Result<(), DemoError> {
         let read = |count: &Arc<AtomicU64>| count.load(Ordering::Relaxed);
         let targets: Vec<(VaultRef, u64)> =
             self.counts.iter().map(|(vault, count)| (*vault, read(count) + more)).collect();
@@ -71,7 +71,7 @@ impl Pulse {
                     return Err(error);
                 }
                 if begun.elapsed() >= PROGRESS_TIMEOUT {
-                    return Err(Failure::failed(format!(
+                    return Err(DemoError::failed(format!(
                         "vault {vault} acknowledged {count} of {awaited} writes within {PROGRESS_TIMEOUT:?}"
                     )));
                 }
@@ -82,7 +82,7 @@ impl Pulse {
     }
 
     /// Stops after the writes in progress, and returns each vault's results.
-    pub(super) async fn finish(mut self) -> Result<BTreeMap<VaultRef, VaultPulse>, Failure> {
+    pub(super) async fn finish(mut self) -> Result<BTreeMap<VaultRef, VaultPulse>, DemoError> {
         self.stop.store(true, Ordering::Relaxed);
         let mut seen = BTreeMap::new();
         while let Some(done) = self.writers.join_next().await {
@@ -98,7 +98,7 @@ async fn write_pulses(
     vault: VaultRef,
     count: Arc<AtomicU64>,
     stop: Arc<AtomicBool>,
-) -> Result<(VaultRef, VaultPulse), Failure> {
+) -> Result<(VaultRef, VaultPulse), DemoError> {
     let mut pulse = VaultPulse { acknowledged: 0, longest_gap: Duration::ZERO };
     let mut last = Instant::now();
     while !stop.load(Ordering::Relaxed) {
@@ -110,7 +110,7 @@ async fn write_pulses(
         };
         let written = client.write(vault, vec![operation]).await;
         written.map_err(|error| {
-            Failure::failed(format!("failed to write to vault {vault}: {error}"))
+            DemoError::failed(format!("failed to write to vault {vault}: {error}"))
         })?;
         pulse.longest_gap = pulse.longest_gap.max(last.elapsed());
         last = Instant::now();

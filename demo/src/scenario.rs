@@ -1,36 +1,36 @@
-//! `demo`: starts three local server processes, loads relationships, verifies proofs, kills a leader, and finally
+//! The demo: starts three local server processes, loads relationships, verifies proofs, kills a leader, and finally
 //! compares all replicas.
 //!
 //! The demo uses only public interfaces: it starts the server binary, talks to it through the SDK, and signals only
 //! processes that it started.
 
+mod error;
 mod failover;
-mod harvest;
 mod load;
 mod proofs;
 mod report;
+mod scan;
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use clap::Args;
+use clap::Parser;
 use ledger_client::{Client, ClientConfig, TrustSource};
+use ledger_demo::process::{self, READY_TIMEOUT, Server};
+use ledger_demo::replicas::{self, Replica, ReplicaError};
+use ledger_demo::vaults::make_vault;
 use ledger_types::VaultRef;
 use tempfile::TempDir;
 use tokio::signal::unix::{SignalKind, signal};
 
+use self::error::DemoError;
 use self::failover::{PULSE_PREFIX, Pulse, VaultPulse, pulse_key};
-use self::harvest::{GRANTS_PER_FILE, Harvest};
 use self::load::{FILES_PER_WRITE, LoadReport, WRITES_IN_FLIGHT};
 use self::proofs::ProofsReport;
-use self::report::{Narrator, count, mebibytes, milliseconds, rate, seconds};
-use crate::args::GlobalOptions;
-use crate::failure::Failure;
-use crate::process::{self, READY_TIMEOUT, Server};
-use crate::replicas::{self, Replica, ReplicaError};
-use crate::vaults::make_vault;
+use self::report::{Reporter, count, mebibytes, milliseconds, rate, seconds};
+use self::scan::{GRANTS_PER_FILE, Scan};
 
 const NODES: usize = 3;
 const NAMESPACES: [&str; 2] = ["files", "more-files"];
@@ -49,10 +49,12 @@ const BACKOFF_MAX: Duration = Duration::from_millis(100);
 /// Explains the trust model of the proofs.
 const TRUST_MODEL_NOTE: &str = "
 No single node can forge a response. A checkpoint counts only with the signatures of more than half of the
-voters, and each of them computed the state from its own log. docs/client/verification.md says what an
-attacker would need.";
+voters, and each of them computed the state from its own log. docs/client/verification.md describes the
+threat model.";
 
-#[derive(Args, Debug)]
+/// Start three local nodes, load data, verify proofs, kill a leader and compare the replicas.
+#[derive(Parser, Debug)]
+#[command(name = "ledger-demo", version)]
 pub(crate) struct DemoOptions {
     /// Directory to scan. The owner, group and parent of each file are loaded as relationships.
     #[arg(long, value_name = "DIR", default_value = "/usr")]
@@ -76,81 +78,80 @@ pub(crate) struct DemoOptions {
     server: Option<PathBuf>,
 }
 
-/// Runs the demo. Fails unless every check passes.
-pub(crate) async fn run(options: &DemoOptions, _: &GlobalOptions) -> Result<(), Failure> {
-    let mut narrator = Narrator::new();
-    interruptible(options, &mut narrator).await.map_err(|failure| {
-        narrator.failed(failure.message());
-        Failure::failed("the demo failed")
-    })
+/// Runs the demo. Succeeds only if every check passes.
+pub(crate) async fn run(options: &DemoOptions) -> ExitCode {
+    let mut reporter = Reporter::new();
+    match Box::pin(interruptible(options, &mut reporter)).await {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            reporter.failed(error);
+            ExitCode::FAILURE
+        }
+    }
 }
 
 /// Runs the demo until it completes or is interrupted, including by SIGHUP. In both cases, no server is left running
 /// unless `--keep` was given.
-async fn interruptible(options: &DemoOptions, narrator: &mut Narrator) -> Result<(), Failure> {
-    let listen = |kind| signal(kind).map_err(cannot("install signal handlers"));
+async fn interruptible(options: &DemoOptions, reporter: &mut Reporter) -> Result<(), DemoError> {
+    let listen = |kind| signal(kind).map_err(DemoError::io("install signal handlers"));
     let mut hangup = listen(SignalKind::hangup())?;
     let mut terminate = listen(SignalKind::terminate())?;
     tokio::select! {
-        outcome = story(options, narrator) => return outcome,
+        outcome = run_steps(options, reporter) => return outcome,
         _ = tokio::signal::ctrl_c() => {}
         _ = hangup.recv() => {}
         _ = terminate.recv() => {}
     }
-    Err(Failure::failed("interrupted"))
+    Err(DemoError::failed("interrupted"))
 }
 
-async fn story(options: &DemoOptions, narrator: &mut Narrator) -> Result<(), Failure> {
+async fn run_steps(options: &DemoOptions, reporter: &mut Reporter) -> Result<(), DemoError> {
     let begun = Instant::now();
-    let doing = format!("read {}", options.path.display());
-    std::fs::read_dir(&options.path).map_err(cannot(doing))?;
+    let action = format!("read {}", options.path.display());
+    std::fs::read_dir(&options.path).map_err(DemoError::io(action))?;
     let (root, temporary) = prepare_root(options)?;
-    let ours = std::env::current_exe().map_err(cannot("locate the current executable"))?;
+    let ours = std::env::current_exe().map_err(DemoError::io("locate the current executable"))?;
     let program = options.server.clone().unwrap_or_else(|| ours.with_file_name("ledger"));
-    let mut cluster = Cluster::start(&program, &root, narrator).await?;
-    cluster.make_vaults(narrator).await?;
+    let mut cluster = Cluster::start(&program, &root, reporter).await?;
+    cluster.make_vaults(reporter).await?;
 
-    let harvest = gather(options, narrator).await?;
-    narrator.step("Load the relationships");
-    let loaded = load::load(&cluster.client, &cluster.vaults, &harvest.files).await?;
-    print_load(&loaded, narrator);
+    let scan = scan_files(options, reporter).await?;
+    reporter.step("Load the relationships");
+    let loaded = load::load(&cluster.client, &cluster.vaults, &scan.files).await?;
+    print_load(&loaded, reporter);
 
-    let proved = proofs::run(&cluster.client, &cluster.vaults, &harvest.files, narrator).await?;
-    let survived = cluster.fail_over(narrator).await?;
+    let proved = proofs::run(&cluster.client, &cluster.vaults, &scan.files, reporter).await?;
+    let failover = cluster.fail_over(reporter).await?;
 
-    narrator.step("Summary");
-    let rows = summary(&cluster, &loaded, &proved, &survived);
-    narrator.table(&rows);
-    narrator.line(format_args!("\nAll checks passed, in {}.", seconds(begun.elapsed())));
-    narrator.line(TRUST_MODEL_NOTE);
+    reporter.step("Summary");
+    let rows = summary(&cluster, &loaded, &proved, &failover);
+    reporter.table(&rows);
+    reporter.line(format_args!("\nAll checks passed, in {}.", seconds(begun.elapsed())));
+    reporter.line(TRUST_MODEL_NOTE);
     if options.keep {
-        cluster.leave_running(&root, narrator);
+        cluster.leave_running(&root, reporter);
         let _ = temporary.map(TempDir::keep);
     }
     Ok(())
 }
 
-fn cannot(doing: impl Display) -> impl FnOnce(std::io::Error) -> Failure {
-    move |error| Failure::system(&format!("failed to {doing}"), &error)
-}
-
 /// Returns the demo's root directory and, if it is temporary, the guard that deletes it.
-fn prepare_root(options: &DemoOptions) -> Result<(PathBuf, Option<TempDir>), Failure> {
+fn prepare_root(options: &DemoOptions) -> Result<(PathBuf, Option<TempDir>), DemoError> {
     let Some(path) = &options.data else {
         let made = tempfile::Builder::new().prefix("ledger-demo-").tempdir();
-        let folder = made.map_err(cannot("create a temporary directory"))?;
+        let folder = made.map_err(DemoError::io("create a temporary directory"))?;
         return Ok((folder.path().to_owned(), Some(folder)));
     };
-    let doing = || format!("use {}", path.display());
-    ledger_client::files::create_directories(path).map_err(cannot(doing()))?;
-    let mut entries = std::fs::read_dir(path).map_err(cannot(doing()))?;
+    let action = || format!("use {}", path.display());
+    ledger_client::files::create_directories(path).map_err(DemoError::io(action()))?;
+    let mut entries = std::fs::read_dir(path).map_err(DemoError::io(action()))?;
     if entries.next().is_some() {
         let path = path.display();
-        return Err(Failure::failed(format!(
+        return Err(DemoError::failed(format!(
             "{path} is not empty; the demo bootstraps a new cluster"
         )));
     }
-    Ok((std::path::absolute(path).map_err(cannot(doing()))?, None))
+    Ok((std::path::absolute(path).map_err(DemoError::io(action()))?, None))
 }
 
 struct Cluster {
@@ -173,9 +174,9 @@ impl Cluster {
     async fn start(
         program: &Path,
         root: &Path,
-        narrator: &mut Narrator,
-    ) -> Result<Cluster, Failure> {
-        narrator.step("Start three nodes");
+        reporter: &mut Reporter,
+    ) -> Result<Cluster, DemoError> {
+        reporter.step("Start three nodes");
         let mut specs = process::plan(program, root, NODES)?;
         for spec in &mut specs {
             let domain = ("LEDGER_CLUSTER_DOMAIN".to_owned(), CLUSTER_DOMAIN.to_owned());
@@ -197,9 +198,9 @@ impl Cluster {
         for server in &servers {
             let process = server.process_id().expect("it has just become ready");
             let name = &server.spec().name;
-            narrator.fact(format_args!("node {name}: process {process}, {}", server.address()));
+            reporter.fact(format_args!("node {name}: process {process}, {}", server.address()));
         }
-        narrator.held(format_args!(
+        reporter.passed(format_args!(
             "cluster bootstrapped and ready after {}; data in {}",
             milliseconds(begun.elapsed()),
             root.display()
@@ -207,8 +208,8 @@ impl Cluster {
         Ok(Cluster { servers, replicas: replicas?, client, vaults: Vec::new(), state_dir })
     }
 
-    async fn make_vaults(&mut self, narrator: &mut Narrator) -> Result<(), Failure> {
-        narrator.step("Create two namespaces with eight vaults each");
+    async fn make_vaults(&mut self, reporter: &mut Reporter) -> Result<(), DemoError> {
+        reporter.step("Create two namespaces with eight vaults each");
         let mut shards = std::collections::BTreeSet::new();
         for name in NAMESPACES {
             let namespace = self.client.ensure_namespace(name).await?;
@@ -219,22 +220,22 @@ impl Cluster {
             }
         }
         let (vaults, shards) = (self.vaults.len(), shards.len());
-        narrator.held(format_args!("{vaults} vaults on {shards} shards"));
+        reporter.passed(format_args!("{vaults} vaults on {shards} shards"));
         Ok(())
     }
 
     /// Kills the busiest leader under writes, restarts it and compares all replicas.
-    async fn fail_over(&mut self, narrator: &mut Narrator) -> Result<FailoverReport, Failure> {
-        narrator.step("Kill the node that leads the most shards while writing to every vault");
-        let victim = self.busiest_leader(narrator).await?;
+    async fn fail_over(&mut self, reporter: &mut Reporter) -> Result<FailoverReport, DemoError> {
+        reporter.step("Kill the node that leads the most shards while writing to every vault");
+        let victim = self.busiest_leader(reporter).await?;
         let led = self.vaults_led_by(victim).await?;
         let mut pulse = Pulse::start(&self.client, &self.vaults);
         pulse.wait_progress(PULSES_BEFORE_KILL).await?;
         let process = self.servers[victim].process_id().expect("it runs");
         self.servers[victim].kill();
-        narrator.fact(format_args!("SIGKILL to node {victim}, process {process}"));
+        reporter.fact(format_args!("SIGKILL to node {victim}, process {process}"));
         pulse.wait_progress(PULSES_AFTER_KILL).await?;
-        narrator.held("every vault accepts writes again, with two of three nodes");
+        reporter.passed("every vault accepts writes again, with two of three nodes");
 
         let begun = Instant::now();
         let other = (victim + 1) % NODES;
@@ -246,7 +247,7 @@ impl Cluster {
         self.servers[victim].wait_ready(READY_TIMEOUT).await?;
         self.wait_heights(victim, &targets).await?;
         let caught_up = begun.elapsed();
-        narrator.held(format_args!(
+        reporter.passed(format_args!(
             "node {victim} caught up {} after its restart, while writes continued",
             milliseconds(caught_up)
         ));
@@ -256,33 +257,33 @@ impl Cluster {
             let gaps = seen.iter().filter(|(vault, _)| led.contains(vault) == of_victim);
             gaps.map(|(_, pulse)| pulse.longest_gap).max().unwrap_or_default()
         };
-        narrator.fact(format_args!(
+        reporter.fact(format_args!(
             "longest pause between two acknowledged writes: {} in the {} vaults it led, {} in the others",
             milliseconds(longest(true)),
             led.len(),
             milliseconds(longest(false))
         ));
-        self.compare(&seen, narrator).await?;
+        self.compare(&seen, reporter).await?;
         let pulses = seen.values().map(|pulse| pulse.acknowledged).sum();
         Ok(FailoverReport { pause: longest(true).max(longest(false)), caught_up, pulses })
     }
 
     /// The node that leads the most shards, as reported by the nodes.
-    async fn busiest_leader(&self, narrator: &mut Narrator) -> Result<usize, Failure> {
+    async fn busiest_leader(&self, reporter: &mut Reporter) -> Result<usize, DemoError> {
         let mut most = (0, 0);
         for (number, server) in self.servers.iter().enumerate() {
             let status = self.client.status_of(&server.address()).await?;
             let leads = status.node.map_or(0, |node| node.leaders_count);
-            narrator.fact(format_args!("node {number} leads {leads} shards"));
+            reporter.fact(format_args!("node {number} leads {leads} shards"));
             most = most.max((leads, number));
         }
         if most.0 == 0 {
-            return Err(Failure::failed("no node leads any shard"));
+            return Err(DemoError::failed("no node leads any shard"));
         }
         Ok(most.1)
     }
 
-    async fn vaults_led_by(&self, node: usize) -> Result<Vec<VaultRef>, Failure> {
+    async fn vaults_led_by(&self, node: usize) -> Result<Vec<VaultRef>, DemoError> {
         let name = &self.servers[node].spec().name;
         let mut led = Vec::new();
         for &vault in &self.vaults {
@@ -293,7 +294,11 @@ impl Cluster {
         Ok(led)
     }
 
-    async fn wait_heights(&self, node: usize, targets: &[(VaultRef, u64)]) -> Result<(), Failure> {
+    async fn wait_heights(
+        &self,
+        node: usize,
+        targets: &[(VaultRef, u64)],
+    ) -> Result<(), DemoError> {
         let begun = Instant::now();
         for &(vault, target) in targets {
             loop {
@@ -316,14 +321,14 @@ impl Cluster {
     async fn compare(
         &self,
         seen: &BTreeMap<VaultRef, VaultPulse>,
-        narrator: &mut Narrator,
-    ) -> Result<(), Failure> {
-        narrator.step("Compare all replicas");
-        let level =
+        reporter: &mut Reporter,
+    ) -> Result<(), DemoError> {
+        reporter.step("Compare all replicas");
+        let tips =
             replicas::wait_converged(&self.replicas, &self.vaults, CONVERGENCE_TIMEOUT).await?;
-        for (vault, tip) in &level {
+        for (vault, tip) in &tips {
             let (hash, root) = (tip.block_hash.to_string(), tip.state_root.to_string());
-            narrator.fact(format_args!(
+            reporter.fact(format_args!(
                 "vault {vault}: height {:>6}, block {}…, state {}…, the same on {NODES} nodes",
                 tip.height,
                 &hash[..16],
@@ -337,23 +342,23 @@ impl Cluster {
                 if !held.iter().map(|entity| entity.key.clone()).eq(expected) {
                     let (found, all) = (held.len(), pulse.acknowledged);
                     let lost = format!("{replica} holds {found} of {all} writes to vault {vault}");
-                    return Err(Failure::failed(lost));
+                    return Err(DemoError::failed(lost));
                 }
             }
         }
         let total = seen.values().map(|pulse| pulse.acknowledged).sum();
-        narrator.held(format_args!(
+        reporter.passed(format_args!(
             "block hash and state root of all {} vaults are the same on all nodes",
-            level.len()
+            tips.len()
         ));
-        narrator.held(format_args!(
+        reporter.passed(format_args!(
             "all {} writes acknowledged around the kill are on every node",
             count(total)
         ));
         Ok(())
     }
 
-    fn leave_running(&mut self, root: &Path, narrator: &mut Narrator) {
+    fn leave_running(&mut self, root: &Path, reporter: &mut Reporter) {
         let addresses: Vec<String> = self.servers.iter().map(Server::address).collect();
         let processes: Vec<String> = self
             .servers
@@ -363,57 +368,57 @@ impl Cluster {
             .collect();
         let http = self.servers[0].spec().http_addr;
         let vault = self.vaults[0];
-        let program = std::env::current_exe().unwrap_or_else(|_| "ledger-cli".into());
+        let program = std::env::current_exe().unwrap_or_default().with_file_name("ledger-cli");
         let cli = program.display();
         let (namespace, number) = (vault.namespace, vault.vault);
         let state = self.state_dir.display();
-        narrator.line("\nThe cluster is still running. To use it:");
-        narrator.line(format_args!("  export LEDGER_ENDPOINTS={}", addresses.join(",")));
-        narrator.line(format_args!("  export LEDGER_STATE_DIR={state}"));
-        narrator.line(format_args!("  {cli} status --groups"));
-        narrator
+        reporter.line("\nThe cluster is still running. To use it:");
+        reporter.line(format_args!("  export LEDGER_ENDPOINTS={}", addresses.join(",")));
+        reporter.line(format_args!("  export LEDGER_STATE_DIR={state}"));
+        reporter.line(format_args!("  {cli} status --shards"));
+        reporter
             .line(format_args!("  {cli} list resources -n {namespace} -v {number} file --limit 5"));
-        narrator.line(format_args!("  {cli} put -n {namespace} -v {number} doc:1#viewer@user:you"));
-        narrator.line(format_args!(
+        reporter.line(format_args!("  {cli} put -n {namespace} -v {number} doc:1#viewer@user:you"));
+        reporter.line(format_args!(
             "  {cli} --trust-on-first-use get -n {namespace} -v {number} doc:1#viewer@user:you"
         ));
-        narrator.line(format_args!("  curl http://{http}/metrics"));
-        narrator.line(format_args!("Watch it in a browser: http://{http}/"));
-        narrator.line(format_args!("Stop it with: kill {}", processes.join(" ")));
-        narrator.line(format_args!("Its data and logs are in {}", root.display()));
+        reporter.line(format_args!("  curl http://{http}/metrics"));
+        reporter.line(format_args!("Watch it in a browser: http://{http}/"));
+        reporter.line(format_args!("Stop it with: kill {}", processes.join(" ")));
+        reporter.line(format_args!("Its data and logs are in {}", root.display()));
         for server in self.servers.drain(..) {
             server.release();
         }
     }
 }
 
-async fn gather(options: &DemoOptions, narrator: &mut Narrator) -> Result<Harvest, Failure> {
-    narrator.step(format_args!("Read the owners of the files under {}", options.path.display()));
+async fn scan_files(options: &DemoOptions, reporter: &mut Reporter) -> Result<Scan, DemoError> {
+    reporter.step(format_args!("Read the owners of the files under {}", options.path.display()));
     let path = options.path.clone();
     let files = usize::try_from(options.files).expect("a number of files fits");
-    let walking = tokio::task::spawn_blocking(move || harvest::walk(&path, files));
+    let walking = tokio::task::spawn_blocking(move || scan::walk(&path, files));
     let walked = walking.await.expect("walking does not panic");
-    let doing = format!("read {}", options.path.display());
-    let harvest = walked.map_err(cannot(doing))?;
-    if harvest.files.is_empty() {
+    let action = format!("read {}", options.path.display());
+    let scan = walked.map_err(DemoError::io(action))?;
+    if scan.files.is_empty() {
         let path = options.path.display();
-        return Err(Failure::failed(format!("no files to load under {path}")));
+        return Err(DemoError::failed(format!("no files to load under {path}")));
     }
-    narrator.fact(format_args!(
+    reporter.fact(format_args!(
         "{} files: owner, group and parent directory of each",
-        count(harvest.files.len() as u64)
+        count(scan.files.len() as u64)
     ));
-    if harvest.skipped() > 0 {
-        narrator.fact(format_args!(
+    if scan.skipped() > 0 {
+        reporter.fact(format_args!(
             "skipped: {} with a name that is not UTF-8, {} with a path too long for a key, {} unreadable",
-            harvest.not_text, harvest.too_long, harvest.unreadable
+            scan.not_text, scan.too_long, scan.unreadable
         ));
     }
-    Ok(harvest)
+    Ok(scan)
 }
 
-fn print_load(loaded: &LoadReport, narrator: &mut Narrator) {
-    narrator.held(format_args!(
+fn print_load(loaded: &LoadReport, reporter: &mut Reporter) {
+    reporter.passed(format_args!(
         "{} relationships acknowledged in {}: {} per second",
         count(loaded.relationships),
         seconds(loaded.elapsed),
@@ -422,7 +427,7 @@ fn print_load(loaded: &LoadReport, narrator: &mut Narrator) {
     let counts = loaded.by_vault.values();
     let (least, most) = (counts.clone().min(), counts.max());
     if let (Some(least), Some(most)) = (least, most) {
-        narrator.fact(format_args!("{} to {} in each vault", count(*least), count(*most)));
+        reporter.fact(format_args!("{} to {} in each vault", count(*least), count(*most)));
     }
 }
 
@@ -430,7 +435,7 @@ fn summary(
     cluster: &Cluster,
     loaded: &LoadReport,
     proved: &ProofsReport,
-    survived: &FailoverReport,
+    failover: &FailoverReport,
 ) -> Vec<(String, String)> {
     let row = |name: &str, value: String| (name.to_owned(), value);
     let write = format!("writes of {} relationships", FILES_PER_WRITE * GRANTS_PER_FILE);
@@ -444,9 +449,9 @@ fn summary(
         row("proof of a present relationship", format!("{} bytes", proved.present_bytes)),
         row("proof of an absent relationship", format!("{} bytes", proved.absent_bytes)),
         row("proof verification time", milliseconds(proved.verify_time)),
-        row("longest write pause after the kill", milliseconds(survived.pause)),
-        row("catch-up time of the killed node", milliseconds(survived.caught_up)),
-        row("writes acknowledged around the kill", count(survived.pulses)),
+        row("longest write pause after the kill", milliseconds(failover.pause)),
+        row("catch-up time of the killed node", milliseconds(failover.caught_up)),
+        row("writes acknowledged around the kill", count(failover.pulses)),
     ];
     for server in &cluster.servers {
         let memory = server.resident_bytes().map_or_else(|| "-".to_owned(), mebibytes);

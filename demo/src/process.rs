@@ -3,8 +3,6 @@
 //! Only processes started by this module are signalled, and every wait has a timeout. The module also allocates their
 //! loopback ports.
 
-#![expect(clippy::disallowed_methods, reason = "logs of child processes and /proc, not arguments")]
-
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::fs::{File, OpenOptions};
@@ -35,12 +33,12 @@ const LOG_TAIL_BYTES: u64 = 4_000;
 /// again.
 const PORT_FIRST: u32 = 20_000;
 const PORT_COUNT: u32 = 12_000;
-/// Ports that a process claims at once.
+/// Ports that a process claims in one block.
 const PORT_BLOCK_LEN: u16 = 50;
 
 /// Error from managing a server process.
 #[derive(Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum ProcessError {
     /// A file, directory, port or process could not be created.
     #[error("failed to {doing}: {source}")]
@@ -124,8 +122,8 @@ pub fn plan(binary: &Path, root: &Path, nodes: usize) -> Result<Vec<ServerSpec>,
     Ok((0..nodes).map(spec).collect())
 }
 
-/// Claims the block of ports around `port` until this process exits; false if another process has it. A TCP port is free
-/// while its node restarts, so the claim is a UDP socket on the block's first port.
+/// Claims the block of ports around `port` until this process exits; false if another process has it. A TCP port is
+/// free while its node restarts, so the claim is a UDP socket on the block's first port.
 fn claim_port_block(port: u16) -> bool {
     static CLAIMS: Mutex<BTreeMap<u16, UdpSocket>> = Mutex::new(BTreeMap::new());
     let first = port - port % PORT_BLOCK_LEN;

@@ -12,8 +12,8 @@ use ledger_types::{Operation, Outcome, VaultRef};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use super::harvest::{FileGrants, GRANTS_PER_FILE};
-use crate::failure::Failure;
+use super::error::DemoError;
+use super::scan::{FileGrants, GRANTS_PER_FILE};
 
 pub(super) const FILES_PER_WRITE: usize = 100;
 pub(super) const WRITES_IN_FLIGHT: usize = 32;
@@ -59,7 +59,7 @@ pub(super) async fn load(
     client: &Client,
     vaults: &[VaultRef],
     files: &[FileGrants],
-) -> Result<LoadReport, Failure> {
+) -> Result<LoadReport, DemoError> {
     let bar = progress_bar(files.len() as u64);
     let begun = Instant::now();
     let mut report = LoadReport {
@@ -69,16 +69,16 @@ pub(super) async fn load(
         latency_us: Histogram::new_with_max(LATENCY_US_MAX, 3).expect("legal bounds"),
         by_vault: vaults.iter().map(|&vault| (vault, 0)).collect(),
     };
-    let places = Arc::new(Semaphore::new(WRITES_IN_FLIGHT));
+    let permits = Arc::new(Semaphore::new(WRITES_IN_FLIGHT));
     let mut writes = JoinSet::new();
     for (vault, batch) in batches(vaults, files) {
-        let place = places.clone().acquire_owned().await.expect("the semaphore is never closed");
+        let permit = permits.clone().acquire_owned().await.expect("the semaphore is never closed");
         let client = client.clone();
         let operations: Vec<Operation> =
             batch.into_iter().flat_map(FileGrants::operations).collect();
         writes.spawn(async move {
             let written = write(&client, vault, operations).await;
-            drop(place);
+            drop(permit);
             written
         });
         while let Some(done) = writes.try_join_next() {
@@ -109,16 +109,16 @@ async fn write(
     client: &Client,
     vault: VaultRef,
     operations: Vec<Operation>,
-) -> Result<AcknowledgedWrite, Failure> {
+) -> Result<AcknowledgedWrite, DemoError> {
     let sent = operations.len();
     let begun = Instant::now();
     let receipt = client.write(vault, operations).await;
     let receipt = receipt
-        .map_err(|error| Failure::failed(format!("failed to write to vault {vault}: {error}")))?;
+        .map_err(|error| DemoError::failed(format!("failed to write to vault {vault}: {error}")))?;
     let latency = begun.elapsed();
     let created = receipt.outcomes.iter().filter(|outcome| **outcome == Outcome::Created).count();
     if created != sent {
-        return Err(Failure::failed(format!(
+        return Err(DemoError::failed(format!(
             "vault {vault}: only {created} of {sent} relationships were created, although each was sent once"
         )));
     }
@@ -136,11 +136,11 @@ fn batches<'a>(
     }
     let mut order = Vec::new();
     for (index, files) in by_vault.into_iter().enumerate() {
-        for (place, batch) in files.chunks(FILES_PER_WRITE).enumerate() {
-            order.push((place, vaults[index], batch.to_vec()));
+        for (round, batch) in files.chunks(FILES_PER_WRITE).enumerate() {
+            order.push((round, vaults[index], batch.to_vec()));
         }
     }
-    order.sort_by_key(|(place, vault, _)| (*place, *vault));
+    order.sort_by_key(|(round, vault, _)| (*round, *vault));
     order.into_iter().map(|(_, vault, batch)| (vault, batch))
 }
 

@@ -10,7 +10,7 @@ use ledger_proof::{AppliedOperation, SavedBlock, TrustBundle, VerifiedRead};
 use ledger_types::Operation;
 
 /// Chain of trust from a trusted bundle to the bundle that a snapshot claims.
-pub(super) struct Lineage<'a> {
+pub(crate) struct Lineage<'a> {
     claimed: &'a TrustBundle,
     newest: TrustBundle,
     is_proved: bool,
@@ -18,13 +18,13 @@ pub(super) struct Lineage<'a> {
 
 impl<'a> Lineage<'a> {
     /// Starts from the user's trusted bundle.
-    pub(super) fn new(trusted: &TrustBundle, claimed: &'a TrustBundle) -> Lineage<'a> {
-        let is_proved = convinces(claimed, trusted);
+    pub(crate) fn new(trusted: &TrustBundle, claimed: &'a TrustBundle) -> Lineage<'a> {
+        let is_proved = implies_quorum(claimed, trusted);
         Lineage { claimed, newest: trusted.clone(), is_proved }
     }
 
     /// Follows the bundle links stored in a block of `_system`. Links are self-authenticating.
-    pub(super) fn follow(&mut self, block: &SavedBlock) {
+    pub(crate) fn follow(&mut self, block: &SavedBlock) {
         let operations = block.transactions.iter().flat_map(|transaction| &transaction.operations);
         for applied in operations {
             if let AppliedOperation::State {
@@ -51,13 +51,13 @@ impl<'a> Lineage<'a> {
     }
 
     /// True if the claimed bundle is proved to belong to the same cluster.
-    pub(super) fn is_proved(&self) -> bool {
+    pub(crate) fn is_proved(&self) -> bool {
         self.is_proved
     }
 }
 
 /// True if every signing quorum of `bundle` contains a signing quorum of `trusted`.
-fn convinces(bundle: &TrustBundle, trusted: &TrustBundle) -> bool {
+fn implies_quorum(bundle: &TrustBundle, trusted: &TrustBundle) -> bool {
     let is_known = |key: [u8; 32]| trusted.voters.iter().any(|other| other.public_key == key);
     let outsiders = bundle.voters.iter().filter(|voter| !is_known(voter.public_key)).count();
     trusted.domain == bundle.domain
@@ -108,14 +108,14 @@ mod tests {
             let claimed = bundle(Threshold::Majority, keys);
             assert_eq!(Lineage::new(&trusted, &claimed).is_proved(), is_same, "{keys:?}");
         }
-        assert!(!convinces(&bundle(Threshold::Fixed(1), &[1, 2, 3]), &trusted));
+        assert!(!implies_quorum(&bundle(Threshold::Fixed(1), &[1, 2, 3]), &trusted));
         let other = TrustBundle { domain: "b".to_owned(), ..trusted.clone() };
-        assert!(!convinces(&other, &trusted));
+        assert!(!implies_quorum(&other, &trusted));
     }
 
     #[test]
     fn lineage_follows_bundle_links_to_later_voters() {
-        let vectors = include_str!("../../../proof/vectors/bundle_link.json");
+        let vectors = include_str!("../../proof/vectors/bundle_link.json");
         let vectors: Vec<Value> = serde_json::from_str(vectors).unwrap();
         let bytes = |value: &Value| hex::decode(value.as_str().unwrap()).unwrap();
         let mut accepted = 0;

@@ -45,7 +45,7 @@ pub type LocalChannel = InterceptedService<Channel, LocalOnlyInterceptor>;
 
 /// Error from reading or comparing replicas.
 #[derive(Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum ReplicaError {
     #[error("invalid address {0}")]
     Address(String),
@@ -180,12 +180,12 @@ pub async fn wait_converged(
     within: Duration,
 ) -> Result<BTreeMap<VaultRef, Tip>, ReplicaError> {
     let begun = Instant::now();
-    let mut level = BTreeMap::new();
+    let mut tips = BTreeMap::new();
     for &vault in vaults {
         loop {
             let difference = match compare(replicas, vault).await {
                 Ok(Ok(tip)) => {
-                    level.insert(vault, tip);
+                    tips.insert(vault, tip);
                     break;
                 }
                 Ok(Err(difference)) => difference,
@@ -199,7 +199,7 @@ pub async fn wait_converged(
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
-    Ok(level)
+    Ok(tips)
 }
 
 /// Returns the latest block if all nodes agree on it, or a description of the lag.

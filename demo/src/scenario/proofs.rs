@@ -1,22 +1,21 @@
 //! Proof phase of the demo: an inclusion proof, a non-inclusion proof, and a proof with one corrupt byte. Only values
 //! that the SDK has verified are shown.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use ledger_client::{Client, ClientError, SavedProof, VerifiedGet, VerifiedOptions};
 use ledger_proof::block_log::HEADER_LEN;
 use ledger_proof::{TimeRule, TrustBundle, VerifiedValue};
 use ledger_types::{StateKey, VaultRef};
 
-use super::harvest::FileGrants;
-use super::report::{Narrator, milliseconds};
-use crate::failure::Failure;
-use crate::{names, time};
+use super::error::DemoError;
+use super::report::{Reporter, milliseconds};
+use super::scan::FileGrants;
 
 /// Number of verifications to take the median time of.
 const CHECKS: usize = 21;
 /// A user who owns nothing.
-const NOBODY: &str = "user:nobody-in-particular";
+const UNKNOWN_USER: &str = "user:unknown";
 /// Offset of the corrupt byte from the end of the proof. It falls inside the key's record.
 const WRONG_BYTE_FROM_END: usize = 60;
 
@@ -34,33 +33,33 @@ pub(super) async fn run(
     client: &Client,
     vaults: &[VaultRef],
     files: &[FileGrants],
-    narrator: &mut Narrator,
-) -> Result<ProofsReport, Failure> {
-    let file = files.first().ok_or_else(|| Failure::failed("nothing was loaded"))?;
+    reporter: &mut Reporter,
+) -> Result<ProofsReport, DemoError> {
+    let file = files.first().ok_or_else(|| DemoError::failed("nothing was loaded"))?;
     let vault = vaults[file.vault_index(vaults.len())];
     let options = VerifiedOptions::linearizable();
 
-    narrator.step("Prove that a relationship exists");
+    reporter.step("Prove that a relationship exists");
     let key = StateKey::by_resource(&file.resource, "owner", &file.owner);
     let present = client.verified_get(vault, std::slice::from_ref(&key), options).await?;
-    let what = names::relationship_text(&file.resource, "owner", &file.owner);
+    let what = format!("{}#owner@{}", file.resource, file.owner);
     expect(&present, true, &what)?;
-    narrator.fact(format_args!("{what} in vault {vault}"));
+    reporter.fact(format_args!("{what} in vault {vault}"));
     let bundle = client.trust_bundle().await?;
-    print_checks(&present, &bundle, narrator);
+    print_checks(&present, &bundle, reporter);
 
-    narrator.step("Prove that a relationship does not exist");
-    let absent_key = StateKey::by_resource(&file.resource, "owner", NOBODY);
+    reporter.step("Prove that a relationship does not exist");
+    let absent_key = StateKey::by_resource(&file.resource, "owner", UNKNOWN_USER);
     let absent = client.verified_get(vault, &[absent_key], options).await?;
-    let what = names::relationship_text(&file.resource, "owner", NOBODY);
+    let what = format!("{}#owner@{UNKNOWN_USER}", file.resource);
     expect(&absent, false, &what)?;
-    narrator.fact(&what);
-    narrator.held(format_args!(
+    reporter.fact(&what);
+    reporter.passed(format_args!(
         "proved absent with {} bytes: the key's path in the state tree ends without it",
         absent.proof_bytes
     ));
 
-    reject_corrupt_proof(&present.saved_proof(), &bundle, narrator)?;
+    reject_corrupt_proof(&present.saved_proof(), &bundle, reporter)?;
 
     let mut times = Vec::with_capacity(CHECKS);
     for _ in 0..CHECKS {
@@ -75,7 +74,7 @@ pub(super) async fn run(
     })
 }
 
-fn expect(reply: &VerifiedGet, present: bool, what: &str) -> Result<(), Failure> {
+fn expect(reply: &VerifiedGet, present: bool, what: &str) -> Result<(), DemoError> {
     let found = match reply.values() {
         [VerifiedValue::Present { .. }] if present => return Ok(()),
         [VerifiedValue::Absent] if !present => return Ok(()),
@@ -83,39 +82,39 @@ fn expect(reply: &VerifiedGet, present: bool, what: &str) -> Result<(), Failure>
         [VerifiedValue::Absent] => "absent",
         _ => "neither present nor absent",
     };
-    Err(Failure::failed(format!("{what} is proved to be {found}")))
+    Err(DemoError::failed(format!("{what} is proved to be {found}")))
 }
 
 /// Prints the client's checks, in their order.
-fn print_checks(reply: &VerifiedGet, bundle: &TrustBundle, narrator: &mut Narrator) {
+fn print_checks(reply: &VerifiedGet, bundle: &TrustBundle, reporter: &mut Reporter) {
     let block = &reply.proved.block;
     let checkpoint = &block.checkpoint;
     let (header, size) = (&block.header, checkpoint.size);
-    narrator.held(format_args!("the signed checkpoint belongs to the log {}", checkpoint.origin));
-    narrator.held(format_args!(
+    reporter.passed(format_args!("the signed checkpoint belongs to the log {}", checkpoint.origin));
+    reporter.passed(format_args!(
         "{} voters of the vault's shard signed it (trust bundle {}: {:?}), and the signatures are fresh",
         block.counted.keys, bundle.sequence, bundle.threshold
     ));
-    narrator.held("it is consistent with every checkpoint that this client has seen");
-    narrator.held(format_args!(
+    reporter.passed("it is consistent with every checkpoint that this client has seen");
+    reporter.passed(format_args!(
         "the header of block {} ({}) is in that log of {size} blocks",
         header.height,
         header.time()
     ));
     let root = header.state_root.to_string();
-    narrator.held(format_args!(
+    reporter.passed(format_args!(
         "the record is in the state with root {}… and {} keys",
         &root[..16],
         header.state_keys
     ));
     if let [VerifiedValue::Present { record, .. }] = reply.values() {
-        narrator.held(format_args!(
+        reporter.passed(format_args!(
             "the value matches its commitment; the record was created in block {}",
             record.created_height
         ));
     }
-    narrator.held("the client stored the checkpoint on disk before it returned the result");
-    narrator.fact(format_args!(
+    reporter.passed("the client stored the checkpoint on disk before it returned the result");
+    reporter.fact(format_args!(
         "{} bytes (checkpoint {}, header {HEADER_LEN}, paths and record {}), checked in {}",
         reply.proof_bytes,
         checkpoint.note.len(),
@@ -128,26 +127,29 @@ fn print_checks(reply: &VerifiedGet, bundle: &TrustBundle, narrator: &mut Narrat
 fn reject_corrupt_proof(
     proof: &SavedProof,
     bundle: &TrustBundle,
-    narrator: &mut Narrator,
-) -> Result<(), Failure> {
-    narrator.step("Change one byte of that proof");
-    let now = time::unix_time()?.as_secs();
+    reporter: &mut Reporter,
+) -> Result<(), DemoError> {
+    reporter.step("Change one byte of that proof");
+    let now = UNIX_EPOCH
+        .elapsed()
+        .map_err(|_| DemoError::failed("the system clock is set before 1970"))?
+        .as_secs();
     let check = |bytes: &[u8]| {
         SavedProof::decode(bytes).and_then(|proof| proof.verify(bundle, TimeRule::Now(now)))
     };
     let mut bytes = proof.encode();
     check(&bytes).map_err(ClientError::from)?;
-    narrator.held(format_args!(
+    reporter.passed(format_args!(
         "unchanged, its {} bytes verify offline (including the proofs of the voter set)",
         bytes.len()
     ));
-    let place = bytes.len().checked_sub(WRONG_BYTE_FROM_END);
-    let place = place.ok_or_else(|| Failure::failed("the proof is too short"))?;
-    bytes[place] ^= 0x01;
+    let offset = bytes.len().checked_sub(WRONG_BYTE_FROM_END);
+    let offset = offset.ok_or_else(|| DemoError::failed("the proof is too short"))?;
+    bytes[offset] ^= 0x01;
     match check(&bytes) {
-        Ok(_) => Err(Failure::failed("a proof with one corrupt byte was accepted")),
+        Ok(_) => Err(DemoError::failed("a proof with one corrupt byte was accepted")),
         Err(error) => {
-            narrator.held(format_args!("with byte {place} changed it is rejected: {error}"));
+            reporter.passed(format_args!("with byte {offset} changed it is rejected: {error}"));
             Ok(())
         }
     }

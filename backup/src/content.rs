@@ -10,23 +10,23 @@ use ledger_types::{Operation, Outcome, StateKey};
 
 /// An entity or a relationship.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Item {
+pub struct Item {
     /// The value; empty for a relationship.
-    pub(crate) value: Vec<u8>,
+    pub value: Vec<u8>,
     /// Expiry time in Unix seconds; 0 for never.
-    pub(crate) expires_at: u64,
+    pub expires_at: u64,
 }
 
 /// Current state of the keys that the replayed blocks modified. `None` marks a deleted key.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Content {
+pub struct Content {
     /// Items by state key. Relationships use their by-resource key.
-    pub(crate) items: BTreeMap<StateKey, Option<Item>>,
+    pub items: BTreeMap<StateKey, Option<Item>>,
 }
 
 impl Content {
     /// Applies the block's operations on the keys that `wanted` accepts.
-    pub(crate) fn apply(&mut self, block: SavedBlock, wanted: impl Fn(&StateKey) -> bool) {
+    pub fn apply(&mut self, block: SavedBlock, wanted: impl Fn(&StateKey) -> bool) {
         let operations = block.transactions.into_iter().flat_map(|one| one.operations);
         for applied in operations {
             let AppliedOperation::State { operation, outcome } = applied else { continue };
@@ -51,7 +51,7 @@ impl Content {
     }
 
     /// Returns the items that are neither deleted nor expired at `now_s` (Unix seconds).
-    pub(crate) fn into_present(self, now_s: u64) -> impl Iterator<Item = (StateKey, Item)> {
+    pub fn into_present(self, now_s: u64) -> impl Iterator<Item = (StateKey, Item)> {
         let present = move |item: &Item| item.expires_at == 0 || item.expires_at > now_s;
         self.items
             .into_iter()
@@ -59,8 +59,9 @@ impl Content {
     }
 }
 
-/// Returns the operation that sets `key` to `item`, or deletes it for `None`.
-pub(crate) fn operation(key: &StateKey, item: Option<Item>) -> Option<Operation> {
+/// Returns the operation that sets `key` to `item`, or deletes it for `None`. Returns `None` if `key` is neither
+/// an entity key nor the by-resource key of a relationship.
+pub fn operation(key: &StateKey, item: Option<Item>) -> Option<Operation> {
     if let Some((resource, relation, subject)) = StateKey::as_relationship(key.as_bytes()) {
         let [resource, relation, subject] = [resource, relation, subject].map(str::to_owned);
         return Some(match item {

@@ -9,18 +9,18 @@ use ledger_types::printable;
 
 /// Prints the output line by line.
 #[derive(Debug)]
-pub(super) struct Narrator {
+pub(super) struct Reporter {
     out: io::Stdout,
     colour: bool,
     steps: usize,
 }
 
-impl Narrator {
+impl Reporter {
     /// Prints to standard output, with colors if that is a terminal.
-    pub(super) fn new() -> Narrator {
+    pub(super) fn new() -> Reporter {
         let out = io::stdout();
         let colour = out.is_terminal() && std::env::var_os("NO_COLOR").is_none();
-        Narrator { out, colour, steps: 0 }
+        Reporter { out, colour, steps: 0 }
     }
 
     /// Begins a numbered section.
@@ -35,7 +35,7 @@ impl Narrator {
         self.line(format_args!("   {}", printable(&text.to_string())));
     }
 
-    pub(super) fn held(&mut self, text: impl Display) {
+    pub(super) fn passed(&mut self, text: impl Display) {
         let mark = self.paint("32", "ok");
         self.line(format_args!("   {mark} {}", printable(&text.to_string())));
     }

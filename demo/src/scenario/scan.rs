@@ -52,7 +52,7 @@ impl FileGrants {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Harvest {
+pub(super) struct Scan {
     /// Files with their relationships, in the order of the walk.
     pub(super) files: Vec<FileGrants>,
     /// Files whose path is not UTF-8.
@@ -63,7 +63,7 @@ pub(super) struct Harvest {
     pub(super) unreadable: u64,
 }
 
-impl Harvest {
+impl Scan {
     /// Files and directories that were skipped.
     pub(super) fn skipped(&self) -> u64 {
         self.not_text + self.too_long + self.unreadable
@@ -72,34 +72,34 @@ impl Harvest {
 
 /// Collects up to `files_max` files under `root`, directory by directory, in name order. Fails if `root` cannot be
 /// read.
-pub(super) fn walk(root: &Path, files_max: usize) -> io::Result<Harvest> {
+pub(super) fn walk(root: &Path, files_max: usize) -> io::Result<Scan> {
     let names = Names::of_system();
     let root = fs::canonicalize(root)?;
     fs::read_dir(&root)?;
-    let mut harvest = Harvest::default();
+    let mut scan = Scan::default();
     let mut waiting = vec![root];
     while let Some(directory) = waiting.pop() {
         let Ok(entries) = sorted_entries(&directory) else {
-            harvest.unreadable += 1;
+            scan.unreadable += 1;
             continue;
         };
         let mut inner = Vec::new();
         for entry in entries {
-            if harvest.files.len() == files_max {
-                return Ok(harvest);
+            if scan.files.len() == files_max {
+                return Ok(scan);
             }
             match entry.file_type() {
                 Ok(kind) if kind.is_dir() => inner.push(entry.path()),
-                Ok(_) => harvest.take(&directory, &entry, &names),
-                Err(_) => harvest.unreadable += 1,
+                Ok(_) => scan.take(&directory, &entry, &names),
+                Err(_) => scan.unreadable += 1,
             }
         }
         waiting.extend(inner.into_iter().rev());
     }
-    Ok(harvest)
+    Ok(scan)
 }
 
-impl Harvest {
+impl Scan {
     fn take(&mut self, directory: &Path, entry: &fs::DirEntry, names: &Names) {
         let path = entry.path();
         let (Some(path), Some(parent)) = (path.to_str(), directory.to_str()) else {
@@ -140,7 +140,6 @@ struct Names {
 impl Names {
     fn of_system() -> Names {
         // If the file is missing, numeric IDs are used instead of names.
-        #[expect(clippy::disallowed_methods, reason = "system files, not arguments")]
         let read = |path: &str| parse_names(&fs::read_to_string(path).unwrap_or_default());
         Names { users: read("/etc/passwd"), groups: read("/etc/group") }
     }
@@ -188,14 +187,14 @@ mod tests {
         fs::write(root.join("b/c"), "").unwrap();
         fs::write(root.join(OsStr::from_bytes(b"b/\xff")), "").unwrap();
         std::os::unix::fs::symlink(&root, root.join("b/loop")).unwrap();
-        let harvest = walk(&root, 100).unwrap();
+        let scan = walk(&root, 100).unwrap();
         let root = root.to_str().unwrap();
-        let resources: Vec<&str> = harvest.files.iter().map(|file| &*file.resource).collect();
+        let resources: Vec<&str> = scan.files.iter().map(|file| &*file.resource).collect();
         let expected = ["a", "b/c", "b/loop"].map(|name| format!("file:{root}/{name}"));
         assert_eq!(resources, expected);
-        assert_eq!(harvest.files[1].parent, format!("dir:{root}/b"));
-        assert_eq!((harvest.not_text, harvest.skipped()), (1, 1));
-        let operations = harvest.files[0].operations();
+        assert_eq!(scan.files[1].parent, format!("dir:{root}/b"));
+        assert_eq!((scan.not_text, scan.skipped()), (1, 1));
+        let operations = scan.files[0].operations();
         let Operation::CreateRelationship { relation, subject, .. } = &operations[0] else {
             panic!("{operations:?}")
         };
@@ -214,8 +213,8 @@ mod tests {
             fs::create_dir(&deep).unwrap();
         }
         fs::write(deep.join("file"), "").unwrap();
-        let harvest = walk(folder.path(), 100).unwrap();
-        assert_eq!((harvest.files.len(), harvest.too_long), (0, 1));
+        let scan = walk(folder.path(), 100).unwrap();
+        assert_eq!((scan.files.len(), scan.too_long), (0, 1));
     }
 
     #[test]
