@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ledger_cli::replicas::Replica;
+use ledger_demo::replicas::Replica;
 use ledger_history::exactly_once::ChainWrite;
 use ledger_proof::transaction::{tx_leaf, tx_root};
 use ledger_proof::{AppliedOperation, BlockHeader, Transaction};
@@ -36,16 +36,16 @@ impl Chain {
         tip_height: u64,
     ) -> Result<Chain, String> {
         let mut blocks = BTreeMap::new();
-        let mut requested = JoinSet::new();
+        let mut requests = JoinSet::new();
         let mut next = 0;
-        while next <= tip_height || !requested.is_empty() {
-            if next <= tip_height && requested.len() < IN_FLIGHT_MAX {
-                requested.spawn(read_block(replica.clone(), vault, next));
+        while next <= tip_height || !requests.is_empty() {
+            if next <= tip_height && requests.len() < IN_FLIGHT_MAX {
+                requests.spawn(read_block(replica.clone(), vault, next));
                 next += 1;
                 continue;
             }
             let (header, transactions) =
-                requested.join_next().await.expect("some are asked").unwrap()?;
+                requests.join_next().await.expect("a request is in flight").unwrap()?;
             blocks.insert(header.height, (header, transactions));
         }
         Ok(Chain { blocks: blocks.into_values().collect() })

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ledger_cli::replicas::Replica;
 use ledger_client::Tip;
+use ledger_demo::replicas::Replica;
 use ledger_history::linearizable::CONFIGURATIONS_MAX_DEFAULT;
 use ledger_history::record::{Operation, Outcome};
 use ledger_history::{Agreement, Watch, exactly_once, linearizable, watched};

@@ -15,7 +15,7 @@ const DISK_BYTES: u64 = 384 << 20;
 const FILL_BYTES: u64 = 64 << 20;
 /// Smallest write while filling the disk.
 const FILL_BYTES_MIN: u64 = 4096;
-/// Shuts an ext4 file system down at once, without writing its journal: unsynced data is lost.
+/// Shuts an ext4 file system down immediately, without writing its journal: unsynced data is lost.
 const SHUTDOWN: &str = "open(my $f, '<', $ARGV[0]) or die $!; my $how = pack('L', 2); \
      ioctl($f, 0x8004587D, $how) or die $!";
 

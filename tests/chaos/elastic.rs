@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ledger_cli::replicas::Replica;
 use ledger_client::Client;
+use ledger_demo::replicas::Replica;
 use ledger_proto::v1;
 use ledger_types::{NodeId, ShardId, VaultRef};
 use rand::rngs::StdRng;
@@ -114,7 +114,7 @@ impl Elasticity {
             }
             Kind::Leave => {
                 nodes.nodes[place].is_leaving = true;
-                self.query(place, Wish::Decommission).await;
+                self.submit(place, Wish::Decommission).await;
             }
             Kind::Lose => match nodes.wait_ready().await {
                 Ok(()) => {
@@ -129,7 +129,7 @@ impl Elasticity {
             },
             Kind::Drain => {
                 self.drained.insert(place);
-                self.query(place, Wish::Drain).await;
+                self.submit(place, Wish::Drain).await;
             }
             _ => {
                 let client = self.client.with_deadline(LONG_CALL_MAX);
@@ -140,14 +140,14 @@ impl Elasticity {
     }
 
     pub(crate) async fn take_back(&mut self, place: usize) {
-        if self.query(place, Wish::TakeBack).await {
+        if self.submit(place, Wish::TakeBack).await {
             self.drained.remove(&place);
         }
     }
 
     /// Sends an operator request for a node. Returns whether it was accepted.
-    async fn query(&self, place: usize, wish: Wish) -> bool {
-        let requested = async {
+    async fn submit(&self, place: usize, wish: Wish) -> bool {
+        let request = async {
             let listed = self.client.list_nodes(false).await.map_err(|error| error.to_string())?;
             let node = member(&listed.nodes, place).ok_or("node is not a member")?;
             let node = [NodeId(node.node_id)];
@@ -158,7 +158,7 @@ impl Elasticity {
             };
             plan.map_err(|error| error.to_string())
         };
-        let rejection: Option<String> = requested.await.err();
+        let rejection: Option<String> = request.await.err();
         if let Some(rejection) = &rejection {
             self.recorder.note(&format!("{wish:?} of node {place}: {rejection}"));
         }
@@ -249,7 +249,7 @@ impl Elasticity {
             let is_staying =
                 |node: &v1::OperatedNode| node.membership() != v1::NodeMembership::Decommissioning;
             if member.is_some_and(is_staying) {
-                self.query(place, Wish::Decommission).await;
+                self.submit(place, Wish::Decommission).await;
             }
             let left = member.map(|node| (node.membership(), node.replicas, node.replicas_leaving));
             return Err(format!("node {place} has not left, with its replicas: {left:?}"));

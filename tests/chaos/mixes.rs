@@ -7,7 +7,7 @@ use rand::rngs::StdRng;
 pub(crate) enum Kind {
     /// SIGKILL of one node, and a restart a little later.
     Kill,
-    /// SIGKILL of all nodes at once.
+    /// SIGKILL of all nodes simultaneously.
     KillAll,
     /// SIGTERM of one node, and a restart.
     Restart,

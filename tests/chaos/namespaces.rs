@@ -28,11 +28,11 @@ static MIX: Mix = Mix {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make test-all"]
-async fn cuts_by_the_kernel_are_survived() {
+async fn cluster_survives_kernel_level_partitions() {
     let _slot = acquire_slot().await;
     let needed = "ip netns list && ip link add v0 type veth peer name v1 && \
                   ip rule add iif v0 to 10.77.0.2 blackhole";
-    let test = "chaos::namespaces::inside_of_namespaces";
+    let test = "chaos::namespaces::isolated_child";
     let run = || run_isolated(test, needed);
     let Some(reported) = tokio::task::block_in_place(run) else { return };
     show(format_args!("in namespaces:\n{}", reported.trim_end()));
@@ -40,8 +40,8 @@ async fn cuts_by_the_kernel_are_survived() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "started by cuts_by_the_kernel_are_survived in namespaces of its own"]
-async fn inside_of_namespaces() {
+#[ignore = "started by cluster_survives_kernel_level_partitions in namespaces of its own"]
+async fn isolated_child() {
     if !is_isolated() {
         return show("skipping: not running in private namespaces");
     }

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::Command;
 
 use ledger::test_hooks::DIAL_VARIABLE;
-use ledger_cli::process::ServerSpec;
+use ledger_demo::process::ServerSpec;
 use tokio::sync::watch;
 
 use super::link::{Flow, Flows, Link};

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use ledger::test_hooks::{PLANNER_SPEED_VARIABLE, POINTS_VARIABLE, SEEN_SUFFIX, SILENCE_VARIABLE};
-use ledger_cli::process::{self, ProcessError, Server, ServerSpec};
-use ledger_cli::replicas::Replica;
 use ledger_client::Client;
+use ledger_demo::process::{self, ProcessError, Server, ServerSpec};
+use ledger_demo::replicas::Replica;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -381,8 +381,14 @@ impl Nodes {
             return Some(format!("node {number} exited unexpectedly before becoming ready"));
         }
         let status = node.server.wait_exit(Duration::ZERO).await.ok()?;
-        if node.is_leaving && status.success() {
+        // A node that is down or partitioned when it is decommissioned is removed before it can delete its data.
+        let needs_wipe = !status.success()
+            && node.server.log_tail().contains("must start with an empty data directory");
+        if node.is_leaving && (status.success() || needs_wipe) {
             (node.health, node.is_leaving) = (Health::Absent, false);
+            if needs_wipe {
+                self.delete_data(number);
+            }
             return None;
         }
         node.health = Health::Down;

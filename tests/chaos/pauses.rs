@@ -17,7 +17,7 @@ pub(crate) type Span = (u64, u64);
 
 /// A completed vault move.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct VaultMove {
+pub(crate) struct MoveSample {
     /// Time span of the move's last attempt, from request to response.
     pub(crate) span: Span,
     /// The time from its record in `_system` to its completion, which excludes the preceding dry run.
@@ -31,7 +31,7 @@ pub(crate) struct VaultMove {
 pub(crate) struct Measured {
     /// The writes of each writer, in order and without overlap.
     writes: Mutex<Vec<Vec<Span>>>,
-    vault_moves: Mutex<Vec<VaultMove>>,
+    vault_moves: Mutex<Vec<MoveSample>>,
 }
 
 impl Measured {
@@ -43,7 +43,7 @@ impl Measured {
         writes[writer].push(span);
     }
 
-    pub(crate) fn vault_move(&self, vault_move: VaultMove) {
+    pub(crate) fn vault_move(&self, vault_move: MoveSample) {
         self.vault_moves.lock().push(vault_move);
     }
 
@@ -96,7 +96,7 @@ impl Figures {
         figures
             .writes
             .extend(writes.iter().flatten().map(|(begun_ns, ended_ns)| ended_ns - begun_ns));
-        for VaultMove { span, recorded, is_disturbed } in measured.vault_moves.lock().iter() {
+        for MoveSample { span, recorded, is_disturbed } in measured.vault_moves.lock().iter() {
             let waits = writes.iter().map(|writes| longest_wait(writes, span.0, span.1));
             let pause = waits.max().unwrap_or(0);
             if *is_disturbed {
@@ -200,7 +200,7 @@ mod tests {
             measured.write(writer, span);
         }
         for (span, is_disturbed) in [((5, 9), false), ((31, 39), true)] {
-            measured.vault_move(VaultMove {
+            measured.vault_move(MoveSample {
                 span,
                 recorded: Duration::from_nanos(3),
                 is_disturbed,

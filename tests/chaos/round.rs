@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ledger_cli::replicas::{Replica, ReplicaError, wait_converged};
-use ledger_cli::vaults::make_vault;
 use ledger_client::Client;
+use ledger_demo::replicas::{Replica, ReplicaError, wait_converged};
+use ledger_demo::vaults::make_vault;
 use ledger_tests::server_program;
 use ledger_types::VaultRef;
 use rand::SeedableRng as _;

@@ -25,10 +25,10 @@ const TIME: Duration = Duration::from_secs(3);
 /// Number of rounds within which a bug must be detected.
 const ROUNDS_MAX: u64 = 12;
 
-/// Kills all nodes at once, which loses data that none of them has written.
+/// Kills all nodes simultaneously, which loses data that none of them has written.
 static KILLS_OF_ALL: Mix =
     Mix { name: "sabotaged-kills", kinds: &[(Kind::KillAll, 1)], overlaps: false };
-/// Cuts power to all nodes at once, which loses data that none of them has synced.
+/// Cuts power to all nodes simultaneously, which loses data that none of them has synced.
 static POWER_CUTS: Mix =
     Mix { name: "sabotaged-power", kinds: &[(Kind::PowerCut, 1)], overlaps: false };
 /// One node falls behind for a while and serves reads.
@@ -69,13 +69,13 @@ async fn assert_noticed(point: &'static str, mix: &'static Mix, words: &[&str]) 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make test-all"]
-async fn an_acknowledgement_before_the_disk_is_noticed() {
+async fn checker_detects_ack_before_write() {
     assert_noticed(EARLY_ACK, &KILLS_OF_ALL, LOST).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make test-all"]
-async fn an_acknowledgement_before_the_sync_is_noticed() {
+async fn checker_detects_ack_before_fsync() {
     if let Some(why) = Disk::missing() {
         return ledger_test_support::skip("chaos with full disks and power cuts", why);
     }
@@ -84,12 +84,12 @@ async fn an_acknowledgement_before_the_sync_is_noticed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make test-all"]
-async fn a_stale_read_is_noticed() {
+async fn checker_detects_stale_read() {
     assert_noticed(STALE_READ, &CUTS, STALE).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make test-all"]
-async fn a_leader_that_requests_nobody_before_it_reads_is_noticed() {
+async fn checker_detects_read_without_quorum_check() {
     assert_noticed(NO_BARRIER, &PAUSES, STALE).await;
 }

@@ -51,7 +51,7 @@ pub(crate) fn must_be_clean(report: &Report, nodes: &Nodes) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make test-all"]
-async fn every_kind_of_fault_is_survived() {
+async fn cluster_survives_every_fault_kind() {
     // The elastic mix waits up to minutes for replicas to move, so it runs only in soak tests.
     let all = Mix::by_name("all").expect("it is in the table");
     let mut nodes = cluster_for(all).await;

@@ -27,7 +27,7 @@ use super::checks::{Copies, check};
 use super::faults::Faults;
 use super::mixes::{Kind, Mix};
 use super::nodes::Nodes;
-use super::pauses::{Measured, Progress, VaultMove};
+use super::pauses::{Measured, MoveSample, Progress};
 use super::recorder::Recorder;
 use super::report::Report;
 use super::round::{level, make_vaults};
@@ -208,7 +208,7 @@ impl Mover {
     }
 
     /// Retries a move until it succeeds.
-    async fn vault_move(&self, shard: ShardId) -> Option<VaultMove> {
+    async fn vault_move(&self, shard: ShardId) -> Option<MoveSample> {
         let (begun, before) = (Instant::now(), self.disturbances.load(Ordering::SeqCst));
         loop {
             let from_ns = self.recorder.now_ns();
@@ -219,7 +219,7 @@ impl Mover {
                     let is_disturbed = before != after || before % 2 == 1;
                     let span = (from_ns, self.recorder.now_ns());
                     let recorded = Duration::from_millis(duration_ms);
-                    return Some(VaultMove { span, recorded, is_disturbed });
+                    return Some(MoveSample { span, recorded, is_disturbed });
                 }
                 Ok(VaultMove { blocker: Some(blocker), .. }) => blocker,
                 Err(error) => error.to_string(),
@@ -392,7 +392,7 @@ async fn vault_move(count: usize, mut seed: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make test-all"]
-async fn vaults_change_hands_under_kills_and_partitions_and_clients_notice_a_pause() {
+async fn vault_moves_survive_crashes_and_partitions() {
     vault_move(TEST_COUNT, seed()).await;
 }
 

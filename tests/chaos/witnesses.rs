@@ -7,8 +7,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ledger_cli::replicas::Replica;
 use ledger_client::{ClientError, TrustSource, VerificationError, VerifiedGet, VerifiedOptions};
+use ledger_demo::replicas::Replica;
 use ledger_history::record::{Call, Operation, SeenBlock};
 use ledger_proof::{CountError, VerifyError};
 use ledger_types::{StateKey, VaultRef};
@@ -86,8 +86,8 @@ async fn watch_tips(recorder: Arc<Recorder>, replica: Replica, vaults: Vec<Vault
     let witness = format!("tip at {replica}");
     while !recorder.is_stopped() {
         for &vault in &vaults {
-            let requested = tokio::time::timeout(TIP_EVERY * 10, replica.tip(vault)).await;
-            let Ok(Ok(tip)) = requested else { continue };
+            let response = tokio::time::timeout(TIP_EVERY * 10, replica.tip(vault)).await;
+            let Ok(Ok(tip)) = response else { continue };
             recorder.count("tips seen");
             recorder.block(SeenBlock {
                 witness: witness.clone(),

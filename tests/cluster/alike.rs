@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use ledger_cli::replicas::{Replica, wait_converged};
 use ledger_client::Tip;
+use ledger_demo::replicas::{Replica, wait_converged};
 use ledger_proto::v1::read_service_client::ReadServiceClient;
 
 use super::harness::*;

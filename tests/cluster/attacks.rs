@@ -99,7 +99,7 @@ async fn incomplete_request_bodies_have_bounded_memory_and_time_out() {
             other => panic!("{other:?}"),
         }
     }
-    assert!(rejected > 50 && late > 0, "{rejected} refused, {late} late");
+    assert!(rejected > 50 && late > 0, "{rejected} rejected, {late} late");
     assert!(begun.elapsed() < WAIT_MAX, "{:?}", begun.elapsed());
     assert!(held_bytes(&cluster).await <= MEMORY);
     let grown = peak_bytes(server) - before;
@@ -136,7 +136,7 @@ async fn unread_responses_have_bounded_memory() {
     assert!(!unread.bodies.is_empty());
     assert!(held_bytes(&cluster).await <= MEMORY);
     let grown = peak_bytes(server) - before;
-    assert!(grown < 3 * MEMORY, "{} MiB; {} refused", grown / MIB, unread.rejected.len());
+    assert!(grown < 3 * MEMORY, "{} MiB; {} rejected", grown / MIB, unread.rejected.len());
     honest.assert_served(HONEST_LATENCY_MAX).await;
     drop(unread);
     assert_memory_released(&cluster).await;
@@ -188,7 +188,7 @@ async fn idle_connection_flood_does_not_starve_store_or_clients() {
     assert!(places > 0 && places < FILES as u64 / 2, "{places}");
     let (grpc, http) = (cluster.servers[0].spec().grpc_addr, cluster.servers[0].spec().http_addr);
     let honest = HonestClient::of(cluster.servers[0].address(), vault);
-    // Silent connections, HTTP/2 connections without requests, and incomplete HTTP/1 requests.
+    // Idle TCP connections, HTTP/2 connections without requests, and incomplete HTTP/1 requests.
     let _crowds = [
         Crowd::open(grpc, ELSEWHERE, FILES, b"").await.unwrap(),
         Crowd::open(grpc, Ipv4Addr::LOCALHOST, FILES, GREETING).await.unwrap(),
@@ -250,18 +250,18 @@ async fn oversized_request_metadata_is_rejected_with_reason() {
     let made_up = forged_token();
     // Two of the three nodes forward the request, with additional headers.
     for address in cluster.addresses() {
-        let requested = async |bytes: usize, more: &[(&'static str, &str)]| {
+        let call = async |bytes: usize, more: &[(&'static str, &str)]| {
             let much = "a".repeat(bytes);
             let headers = [&[("x-much", much.as_str())][..], more].concat();
             raw_call::call(&address, "/ledger.v1.WriteService/Write", &write, &headers).await
         };
         let most = 16_384 - OTHERS;
-        let status = requested(most, &[]).await;
+        let status = call(most, &[]).await;
         assert_eq!(status.code(), Code::Ok, "{status:?}");
         // Claiming to be a node does not raise a client's limit.
         let posing = [("ledger-forwarded", "1"), ("ledger-forwarded-by", made_up.as_str())];
         for (bytes, more) in [(most + 1, &[][..]), (20_000, &[]), (20_000, &posing)] {
-            let status = requested(bytes, more).await;
+            let status = call(bytes, more).await;
             assert_why(&status, Code::InvalidArgument, "LIMIT_EXCEEDED");
             let facts = facts_of(&status);
             assert_eq!((&*facts["limit"], &*facts["max"]), ("metadata_bytes_max", "16384"));

@@ -370,8 +370,8 @@ fn assert_snapshot_tampering_is_detected(tool: &Tool, file: &Path) {
     let mut tar = Vec::new();
     GzDecoder::new(&whole[..]).read_to_end(&mut tar).unwrap();
     let verified = |bytes: &[u8]| {
-        std::fs::write(tool.folder.join("damaged.tar.gz"), bytes).unwrap();
-        tool.command("snapshot verify damaged.tar.gz").output().unwrap()
+        std::fs::write(tool.folder.join("corrupt.tar.gz"), bytes).unwrap();
+        tool.command("snapshot verify corrupt.tar.gz").output().unwrap()
     };
     let rejected = |bytes: &[u8], what: &str| {
         let output = verified(bytes);

@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
-use ledger_cli::process;
+use ledger_demo::process;
 use serde_json::{Value, json};
 
 use super::harness::*;

@@ -262,10 +262,10 @@ async fn expiry_scan_advances_past_deleted_vaults() {
 }
 
 /// Calls `ForceGc` on a node until it reports that no expired entities are left.
-async fn force_gc(node: &Node, requested: v1::ForceGcRequest) -> v1::ForceGcResponse {
+async fn force_gc(node: &Node, request: v1::ForceGcRequest) -> v1::ForceGcResponse {
     let removed = Cell::new(0);
     let mut reported = eventually("the expired entities are removed", async || {
-        let reply = node.admin().force_gc(requested).await.map_err(|status| status.to_string())?;
+        let reply = node.admin().force_gc(request).await.map_err(|status| status.to_string())?;
         let reply = reply.into_inner();
         removed.set(removed.get() + reply.expired_count);
         if reply.success { Ok(reply) } else { Err(reply.message) }
@@ -298,11 +298,11 @@ async fn force_gc_removes_expired_entities_in_scope() {
     let found = async |vault| entities(&node, vault).await.into_keys().collect::<BTreeSet<_>>();
     // One vault per node, including nodes that do not lead it.
     for (node, vault) in cluster.nodes().iter().zip(&vaults) {
-        let requested = about::<v1::ForceGcRequest>(*vault);
-        let reported = force_gc(node, requested).await;
+        let request = about::<v1::ForceGcRequest>(*vault);
+        let reported = force_gc(node, request).await;
         assert_eq!((reported.expired_count, reported.vaults_scanned), (COUNT, 1));
         assert_eq!(found(*vault).await, left);
-        assert_eq!(force_gc(node, requested).await.expired_count, 0, "nothing is left to remove");
+        assert_eq!(force_gc(node, request).await.expired_count, 0, "nothing is left to remove");
     }
     assert_eq!(
         found(vaults[3]).await.len() as u64,

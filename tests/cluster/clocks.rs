@@ -42,7 +42,7 @@ async fn assert_skewed_node_still_reports(cluster: &Cluster) {
     let tool = Tool::of(cluster);
     let last_contact_ms = || {
         let listed = tokio::task::block_in_place(|| tool.try_json("node list")).ok()?;
-        listed["nodes"][VICTIM]["silent_ms"].as_u64()
+        listed["nodes"][VICTIM]["last_contact_ms"].as_u64()
     };
     let before = Cell::new(last_contact_ms());
     eventually("the node reports", async || {

@@ -116,7 +116,7 @@ async fn proved(reader: &Client, vault: VaultRef) -> Result<usize, ClientError> 
 }
 
 async fn proved_with_retry(reader: &Client, vault: VaultRef) -> usize {
-    eventually("a proved answer", async || proved(reader, vault).await).await
+    eventually("a verified response", async || proved(reader, vault).await).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -149,7 +149,7 @@ async fn checkpoint_threshold_all_requires_every_voter() {
     let query = async || node.ledger().get_checkpoint(request).await;
     let expected = (Code::Unavailable, "NOT_COSIGNED".to_owned());
     let is_rejected = |reply: &Result<_, Status>| reply.as_ref().is_err_and(|e| why(e) == expected);
-    until("a refusal", query, is_rejected).await.unwrap_err();
+    until("a rejection", query, is_rejected).await.unwrap_err();
     // The client retries until its deadline and then fails.
     let error = proved(&reader, vault).await.unwrap_err();
     assert!(matches!(error, ClientError::DeadlineExceeded { .. }), "{error:?}");
@@ -203,10 +203,10 @@ impl CosignCase {
 
     /// The signer whose cosignature is requested.
     async fn signer(&self) -> KnownSigner {
-        let requested = self.node.status().await.unwrap().node.unwrap();
-        let key = node_key(NodeId(requested.node_id));
+        let summary = self.node.status().await.unwrap().node.unwrap();
+        let key = node_key(NodeId(summary.node_id));
         let entity = NodeEntity::decode(&directory_entity(&self.node, key).await).unwrap();
-        let name = cosigner_name(&requested.cluster_domain, &entity.name);
+        let name = cosigner_name(&summary.cluster_domain, &entity.name);
         KnownSigner { name, public_key: entity.public_key }
     }
 }
@@ -223,14 +223,14 @@ async fn voter_cosigns_only_its_own_history() {
     let earlier = fresh_note(&node, vault).await.checkpoint().unwrap();
     node.put_with_retry(vault, "key", b"now").await;
     let tip = fresh_note(&node, vault).await.checkpoint().unwrap();
-    let requesting = CosignCase::of(&cluster, vault, &tip).await;
+    let case = CosignCase::of(&cluster, vault, &tip).await;
     let before = now_seconds();
-    let cosigned = async || match requesting.query(|_| {}).await {
+    let cosigned = async || match case.query(|_| {}).await {
         Reply::Cosigned(cosigned) => Ok(cosigned),
         Reply::Rejection(rejection) => Err(rejection),
     };
     let cosigned = eventually("the tip is cosigned", cosigned).await;
-    let signer = requesting.signer().await;
+    let signer = case.signer().await;
     let line = signer.cosignature_line(&tip, cosigned.time, &cosigned.signature);
     assert!(line.is_some(), "the cosignature verifies");
     assert!((before - 1..=now_seconds()).contains(&cosigned.time), "{}", cosigned.time);
@@ -248,17 +248,17 @@ async fn voter_cosigns_only_its_own_history() {
         (|request| request.size = u64::MAX, Reason::Behind),
     ];
     for (change, reason) in changes {
-        assert_eq!(requesting.rejection(change).await, reason);
+        assert_eq!(case.rejection(change).await, reason);
     }
     let name = "ledger_signing_contradictions_total";
     assert_eq!(cluster.metric(0, name).await, 0.0);
     let forged = Digest([9; 32]);
-    let fork = requesting.rejection(|request| request.root = forged.0.to_vec()).await;
+    let fork = case.rejection(|request| request.root = forged.0.to_vec()).await;
     assert_eq!(fork, Reason::Contradiction);
     assert_eq!(cluster.metric(0, name).await, 1.0, "it raises an alarm");
     // A smaller size is a valid but outdated state of the log.
     assert!(earlier.size < tip.size, "{earlier:?} {tip:?}");
-    let outdated = requesting.rejection(|request| {
+    let outdated = case.rejection(|request| {
         (request.size, request.root) = (earlier.size, earlier.root.0.to_vec());
     });
     assert_eq!(outdated.await, Reason::Outdated);

@@ -30,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const ENTITIES: usize = 20_000;
 const VALUE_BYTES: usize = 1_000;
 const BATCH: usize = 500;
-/// Environment variable with the older server binary that `all_nodes_are_updated` upgrades from.
+/// Environment variable with the older server binary that `rolling_upgrade` upgrades from.
 const OLDER_VARIABLE: &str = "LEDGER_OLDER_NODE";
 
 /// A client that writes in a loop and tracks its longest write.
@@ -146,7 +146,7 @@ fn older_program() -> PathBuf {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a part of `cargo xtask drill`"]
-async fn a_node_is_lost() {
+async fn node_loss() {
     let mut drill = Drill::begin().await;
     let writer = Writer::start(&drill.client, drill.vault);
     let leader = drill.cluster.leader_of(drill.vault).await;
@@ -161,7 +161,7 @@ async fn a_node_is_lost() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a part of `cargo xtask drill`"]
-async fn a_disk_is_lost() {
+async fn disk_loss() {
     let mut drill = Drill::begin().await;
     let writer = Writer::start(&drill.client, drill.vault);
     drill.cluster.start_empty(2);
@@ -178,7 +178,7 @@ async fn a_disk_is_lost() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a part of `cargo xtask drill`"]
-async fn a_majority_is_lost() {
+async fn quorum_loss() {
     let mut drill = Drill::begin().await;
     let status = drill.cluster.node(0).status().await.unwrap();
     let cluster_id = status.node.unwrap().cluster_id;
@@ -198,12 +198,12 @@ async fn a_majority_is_lost() {
     })
     .await;
     let steps = [("`recover-quorum`", recovered + written), ("three replicas again", whole)];
-    report("two of three disks are lost for good", &steps, None);
+    report("two of three disks are lost permanently", &steps, None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a part of `cargo xtask drill`"]
-async fn yesterday_comes_back() {
+async fn in_place_restore() {
     let drill = Drill::begin().await;
     let status = drill.cluster.node(0).status().await.unwrap();
     let cluster_id = status.node.unwrap().cluster_id;
@@ -223,7 +223,7 @@ async fn yesterday_comes_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a part of `cargo xtask drill`"]
-async fn a_vault_diverges() {
+async fn vault_divergence() {
     let mut drill = Drill::begin_with(&[("LEDGER_SHARDS", "1")]).await;
     let victim = bystander(&drill.cluster).await;
     forge(&mut drill.cluster, victim, drill.vault, "never").await;
@@ -241,7 +241,7 @@ async fn a_vault_diverges() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a part of `cargo xtask drill`"]
-async fn disks_fill_up() {
+async fn full_disks() {
     let Some((disks, cluster)) = start_on_disks().await else { return };
     let vault = cluster.vaults("full", 1).await[0];
     let node = cluster.node(0);
@@ -268,7 +268,7 @@ async fn disks_fill_up() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a part of `cargo xtask drill`"]
-async fn all_nodes_are_updated() {
+async fn rolling_upgrade() {
     let (older, newer) = (older_program(), server_program());
     let cluster = Cluster::start_as(3, |spec| spec.binary.clone_from(&older)).await;
     let mut drill = Drill::begin_on(cluster).await;
@@ -294,7 +294,7 @@ async fn all_nodes_are_updated() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a part of `cargo xtask drill`"]
-async fn the_cluster_grows_and_shrinks() {
+async fn scale_out_and_in() {
     let mut drill = Drill::begin().await;
     let writer = Writer::start(&drill.client, drill.vault);
     let begun = Instant::now();

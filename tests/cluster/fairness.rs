@@ -139,7 +139,7 @@ pub(super) async fn request_cosignatures_for_missing_vaults(
     let mut peer = PeerClient::new(node.channel.clone());
     let probe = peer.probe(internal::ProbeRequest::default()).await?.into_inner();
     let first = 1_000_000_000 + u64::from(rand::random::<u32>());
-    let mut requesting = JoinSet::new();
+    let mut requests = JoinSet::new();
     for number in 0..probes {
         let inquiry = internal::CosignRequest {
             cluster_id: probe.cluster_id.clone(),
@@ -152,9 +152,9 @@ pub(super) async fn request_cosignatures_for_missing_vaults(
             root: vec![1; 32],
         };
         let mut cosigners = CosignersClient::with_interceptor(node.channel.clone(), pass.clone());
-        requesting.spawn(async move { cosigners.cosign(inquiry).await });
+        requests.spawn(async move { cosigners.cosign(inquiry).await });
     }
-    Ok(requesting)
+    Ok(requests)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -163,9 +163,9 @@ async fn cosign_requests_for_missing_vaults_leave_no_state() {
     let watched = async || cluster.metric(0, "ledger_vaults_watched").await;
     let before = watched().await;
     let pass = member_pass(&cluster, &cluster.servers[0].address()).await;
-    let mut requesting =
+    let mut requests =
         request_cosignatures_for_missing_vaults(&cluster.node(0), &pass, 500).await.unwrap();
-    while let Some(reply) = requesting.join_next().await {
+    while let Some(reply) = requests.join_next().await {
         // Whichever way it is rejected, the request leaves no state behind.
         if let Ok(reply) = reply.unwrap() {
             assert!(matches!(reply.into_inner().reply, Some(Reply::Rejection(_))));
@@ -234,12 +234,12 @@ async fn client_secret_protects_sequence_from_other_clients() {
             let keyed = v1::WriteRequest { client_id: client_id(&id), ..keyed };
             assert_rejected(node.writes().write(outsider.show(keyed)).await, code, reason);
             match outsider.stream(node, sequence + 1).await {
-                Streamed::Rejection(rejection) => assert_eq!(rejection.reason, reason),
-                Streamed::Reply(reply) => panic!("{reply:?}"),
+                Streamed::Refusal(rejection) => assert_eq!(rejection.reason, reason),
+                Streamed::Answer(reply) => panic!("{reply:?}"),
             }
         }
         // The owner's sequence is intact.
-        let Streamed::Reply(reply) = owner.stream(node, sequence + 1).await else {
+        let Streamed::Answer(reply) = owner.stream(node, sequence + 1).await else {
             panic!("the owner was rejected")
         };
         assert!(matches!(reply.result, Some(Written::Success(_))), "{reply:?}");

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ledger_cli::replicas::{Replica, wait_converged};
 use ledger_client::Tip;
+use ledger_demo::replicas::{Replica, wait_converged};
 
 use super::alike::assert_same_contents;
 use super::harness::*;

@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use ledger::test_hooks::{DIAL_VARIABLE, SILENCE_VARIABLE};
-use ledger_cli::process::{self, ServerSpec};
-use ledger_cli::replicas::{Replica, wait_converged};
-use ledger_cli::vaults::make_vault;
 use ledger_client::{ClientConfig, Tip};
+use ledger_demo::process::{self, ServerSpec};
+use ledger_demo::replicas::{Replica, wait_converged};
+use ledger_demo::vaults::make_vault;
 use ledger_proto::v1::admin_service_client::AdminServiceClient;
 use ledger_proto::v1::ledger_client::LedgerClient;
 use ledger_proto::v1::read_service_client::ReadServiceClient;
@@ -26,8 +26,8 @@ use tonic_types::StatusExt as _;
 
 pub(crate) use std::time::{Duration, Instant};
 
-pub(crate) use ledger_cli::process::{READY_TIMEOUT, Server};
 pub(crate) use ledger_client::Client;
+pub(crate) use ledger_demo::process::{READY_TIMEOUT, Server};
 pub(crate) use ledger_proto::v1;
 pub(crate) use ledger_types::VaultRef;
 pub(crate) use tonic::{Code, Status};
@@ -704,9 +704,9 @@ pub(crate) async fn until<T: Debug, F: Future<Output = T>>(
     let is_right = &is_right;
     eventually(what, move || {
         // Boxed, because otherwise the outer future would reserve space for it twice.
-        let requested = Box::pin(query());
+        let attempt = Box::pin(query());
         async move {
-            match requested.await {
+            match attempt.await {
                 reply if is_right(&reply) => Ok(reply),
                 reply => Err(reply),
             }

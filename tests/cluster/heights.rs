@@ -31,12 +31,12 @@ fn rejected<T: Debug>(what: &str, reply: Result<T, Status>) -> (u64, u64) {
     (facts["floor"].parse().unwrap(), facts["tip"].parse().unwrap())
 }
 
-struct RequestedVault {
+struct VaultReader {
     node: Node,
     vault: VaultRef,
 }
 
-impl RequestedVault {
+impl VaultReader {
     /// Calls every method that reads at a height, and returns the results by method name.
     async fn at(&self, height: u64) -> [(&'static str, Result<HeightResponse, Status>); 8] {
         let (vault, at_height, key) = (self.vault, Some(height), || "key".to_owned());
@@ -137,34 +137,32 @@ struct OpenCursors {
 }
 
 impl OpenCursors {
-    async fn now(requested: &RequestedVault) -> OpenCursors {
-        let mut entities = v1::ListEntitiesRequest { limit: 1, ..about(requested.vault) };
-        let page =
-            requested.node.reads().list_entities(entities.clone()).await.unwrap().into_inner();
+    async fn now(reader: &VaultReader) -> OpenCursors {
+        let mut entities = v1::ListEntitiesRequest { limit: 1, ..about(reader.vault) };
+        let page = reader.node.reads().list_entities(entities.clone()).await.unwrap().into_inner();
         entities.page_token = page.next_page_token;
-        let mut verified = requested.list(1);
-        let page =
-            requested.node.ledger().verified_list(verified.clone()).await.unwrap().into_inner();
+        let mut verified = reader.list(1);
+        let page = reader.node.ledger().verified_list(verified.clone()).await.unwrap().into_inner();
         verified.page_token = page.next_page_token;
-        let mut export = about::<v1::ExportBulkRequest>(requested.vault);
-        export.cursor = requested.exported(export.clone()).await.unwrap().cursor;
+        let mut export = about::<v1::ExportBulkRequest>(reader.vault);
+        export.cursor = reader.exported(export.clone()).await.unwrap().cursor;
         assert!(!entities.page_token.is_empty() && !verified.page_token.is_empty());
         assert!(!export.cursor.is_empty());
         OpenCursors { entities, verified, export }
     }
 
     /// Continues each of them and returns the results.
-    async fn go_on(&self, requested: &RequestedVault) -> [Result<(), Status>; 3] {
+    async fn resume(&self, reader: &VaultReader) -> [Result<(), Status>; 3] {
         [
-            requested.node.reads().list_entities(self.entities.clone()).await.map(drop),
-            requested.node.ledger().verified_list(self.verified.clone()).await.map(drop),
-            requested.exported(self.export.clone()).await.map(drop),
+            reader.node.reads().list_entities(self.entities.clone()).await.map(drop),
+            reader.node.ledger().verified_list(self.verified.clone()).await.map(drop),
+            reader.exported(self.export.clone()).await.map(drop),
         ]
     }
 }
 
 /// Log sizes beyond the tip are rejected like future heights.
-async fn sizes_beyond_the_log_are_rejected(requested: &RequestedVault, floor: u64, tip: u64) {
+async fn sizes_beyond_the_log_are_rejected(reader: &VaultReader, floor: u64, tip: u64) {
     // The genesis block counts too.
     let size = tip + 1;
     for at_height in [None, Some(tip), Some(floor)] {
@@ -173,20 +171,20 @@ async fn sizes_beyond_the_log_are_rejected(requested: &RequestedVault, floor: u6
                 (request.known_size, request.at_height) = (Some(size), at_height);
             }
         };
-        let (height, _) = requested.verified_get(known(size)).await.unwrap();
+        let (height, _) = reader.verified_get(known(size)).await.unwrap();
         assert_eq!(height, at_height.unwrap_or(tip));
-        let reported = rejected("a known size", requested.verified_get(known(size + 1)).await);
+        let reported = rejected("a known size", reader.verified_get(known(size + 1)).await);
         assert_eq!(reported, (floor, tip));
     }
-    assert!(!requested.receipt(tip, Some(size)).await.unwrap().package.is_empty());
-    let reported = rejected("a receipt's known size", requested.receipt(tip, Some(size + 1)).await);
+    assert!(!reader.receipt(tip, Some(size)).await.unwrap().package.is_empty());
+    let reported = rejected("a receipt's known size", reader.receipt(tip, Some(size + 1)).await);
     assert_eq!(reported, (floor, tip));
-    assert_eq!(rejected("a future block", requested.receipt(tip + 1, None).await), (floor, tip));
+    assert_eq!(rejected("a future block", reader.receipt(tip + 1, None).await), (floor, tip));
     for fresh in [false, true] {
         let checkpoint = |size| {
             let min_size = Some(size);
-            let request = v1::GetCheckpointRequest { min_size, fresh, ..about(requested.vault) };
-            let mut ledger = requested.node.ledger();
+            let request = v1::GetCheckpointRequest { min_size, fresh, ..about(reader.vault) };
+            let mut ledger = reader.node.ledger();
             async move { Ok(ledger.get_checkpoint(request).await?.into_inner().size) }
         };
         assert_eq!(checkpoint(size).await.map_err(|status: Status| status.to_string()), Ok(size));
@@ -200,35 +198,35 @@ async fn historical_reads_succeed_only_between_floor_and_tip() {
     let environment = [("LEDGER_HISTORY_BLOCKS", kept.as_str()), ("LEDGER_SHARDS", "1")];
     let cluster = Cluster::start_with(1, &environment).await;
     let vault = cluster.vaults("heights", 1).await[0];
-    let requested = RequestedVault { node: cluster.node(0), vault };
+    let reader = VaultReader { node: cluster.node(0), vault };
     let first = vec![
         set("key", &value_at(1)),
         set("other", b"1"),
         grant("document:1", "viewer", "user:1"),
         grant("document:2", "viewer", "user:2"),
     ];
-    requested.node.write(vault, first).await;
-    let begun = OpenCursors::now(&requested).await;
-    requested.write(2).await;
-    for outcome in begun.go_on(&requested).await {
+    reader.node.write(vault, first).await;
+    let begun = OpenCursors::now(&reader).await;
+    reader.write(2).await;
+    for outcome in begun.resume(&reader).await {
         outcome.unwrap();
     }
     for height in 3..=WRITES {
-        requested.write(height).await;
+        reader.write(height).await;
     }
     let tip = WRITES;
 
-    let [(method, first), ..] = requested.at(1).await;
+    let [(method, first), ..] = reader.at(1).await;
     let (floor, reported_tip) = rejected(method, first);
     assert_eq!(reported_tip, tip);
     assert!(floor > 2 && floor + KEPT <= tip, "{floor}");
     for height in [1, floor - 1, tip + 1] {
-        for (method, reply) in requested.at(height).await {
+        for (method, reply) in reader.at(height).await {
             assert_eq!(rejected(method, reply), (floor, tip), "{method} at {height}");
         }
     }
     for height in [floor, floor + 1, tip - 1, tip] {
-        for (method, reply) in requested.at(height).await {
+        for (method, reply) in reader.at(height).await {
             let (reported_height, value) = reply.unwrap();
             assert_eq!(reported_height, height, "{method}");
             let value = value.unwrap_or_else(|| value_at(height));
@@ -236,16 +234,16 @@ async fn historical_reads_succeed_only_between_floor_and_tip() {
         }
     }
     // A paginated read cannot continue once its height has fallen below the floor.
-    for outcome in begun.go_on(&requested).await {
+    for outcome in begun.resume(&reader).await {
         assert_eq!(rejected("a cursor below the floor", outcome), (floor, tip));
     }
-    sizes_beyond_the_log_are_rejected(&requested, floor, tip).await;
+    sizes_beyond_the_log_are_rejected(&reader, floor, tip).await;
 
     // Truncation affects state only: all blocks stay, with their transactions.
-    assert!(!requested.receipt(1, None).await.unwrap().package.is_empty());
+    assert!(!reader.receipt(1, None).await.unwrap().package.is_empty());
     let request =
         v1::WatchChangesRequest { start_height: Some(1), include_values: true, ..about(vault) };
-    let mut changes = requested.node.ledger().watch_changes(request).await.unwrap().into_inner();
+    let mut changes = reader.node.ledger().watch_changes(request).await.unwrap().into_inner();
     for height in 1..=tip {
         let block = changes.message().await.unwrap().unwrap().block.expect("no heartbeat yet");
         assert_eq!(block.height, height);

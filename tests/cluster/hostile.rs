@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cases::{AFTER_BEGIN, Case, Maker, Names};
-use ledger_cli::replicas::wait_converged;
+use ledger_demo::replicas::wait_converged;
 use ledger_proto::v1::write_stream_response::Result as Streamed;
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, MethodDescriptor};
@@ -99,11 +99,11 @@ impl Reply {
             let decoded =
                 messages.into_iter().map(|one| v1::WriteStreamResponse::decode(one).unwrap());
             replies.extend(decoded.map(|one| match one.result {
-                Some(Streamed::Rejection(rejection)) => {
+                Some(Streamed::Refusal(rejection)) => {
                     let code = i32::try_from(rejection.code).unwrap();
                     Reply::Printed(Code::from_i32(code), rejection.reason, rejection.message)
                 }
-                Some(Streamed::Reply(_)) => {
+                Some(Streamed::Answer(_)) => {
                     Reply::Printed(Code::Ok, REPLIED.to_owned(), String::new())
                 }
                 None => Reply::Missing("empty response".to_owned()),
@@ -212,7 +212,7 @@ async fn hostile_requests_get_typed_errors_and_crash_no_node() {
         complaints.extend(attack(&lines, method, cases, &mut counts).await);
     }
     let shown = complaints.iter().take(40).cloned().collect::<Vec<_>>().join("\n");
-    assert!(complaints.is_empty(), "{} of {total} answers:\n{shown}", complaints.len());
+    assert!(complaints.is_empty(), "{} of {total} responses:\n{shown}", complaints.len());
     assert_eq!(panics(&cluster), [""; 0]);
     // The requests reached the handlers: some were executed, and many were rejected for their content.
     let count = |kind: &str| counts.get(kind).copied().unwrap_or(0);

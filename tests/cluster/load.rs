@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use ledger_cli::replicas::Replica;
 use ledger_client::BlockNotice;
+use ledger_demo::replicas::Replica;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 

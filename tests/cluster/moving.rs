@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use ledger_cli::process::free_ports;
+use ledger_demo::process::free_ports;
 
 use super::harness::*;
 

@@ -72,7 +72,7 @@ fn assert_healthy_output(operator: &Operator) {
     assert_eq!(row(&status, "2")[1], "ready");
     let vault = operator.reports("ledger-admin vault-status --namespace acme --vault 1", 0);
     assert!(
-        vault.starts_with("acme/1 on shard ") && vault.contains("are consistent and serving"),
+        vault.starts_with("acme/1 on shard ") && vault.contains("are consistent and available"),
         "{vault}"
     );
     let report = operator.reports("ledger-admin lag-report -o json", 0);
@@ -123,7 +123,7 @@ fn assert_frozen_node_is_reported(operator: &Operator, node: &str) {
     let expected = [
         ("cluster-status".to_owned(), 10, unreachable.clone()),
         ("lag-report".to_owned(), 10, unreachable),
-        (format!("vault-status {vault}"), 10, format!("DEGRADED: unavailable on {node}; ")),
+        (format!("vault-status {vault}"), 10, format!("DEGRADED: unavailable on node {node}; ")),
         (format!("recover-vault {vault}"), 10, not_requested.clone()),
         (format!("recover-vault {vault} --node {node}"), 10, not_requested),
         (format!("stepdown --node {node}"), 10, silent.clone()),
@@ -149,10 +149,10 @@ fn assert_frozen_node_is_reported(operator: &Operator, node: &str) {
     });
 }
 
-/// The leader of `_system` according to node `requested`, once it is not `frozen`.
-async fn system_leader(cluster: &Cluster, requested: usize, frozen: Option<usize>) -> usize {
+/// The leader of `_system` according to node `observer`, once it is not `frozen`.
+async fn system_leader(cluster: &Cluster, observer: usize, frozen: Option<usize>) -> usize {
     eventually("`_system` has a leader", async || {
-        let status = cluster.node(requested).status().await?;
+        let status = cluster.node(observer).status().await?;
         let leader = status.system.unwrap_or_default().leader_address;
         let found = cluster.addresses().iter().position(|address| *address == leader);
         found.filter(|number| Some(*number) != frozen).ok_or(leader)
@@ -165,16 +165,16 @@ async fn frozen_node_does_not_block_commands(cluster: &Cluster, operator: &Opera
     let leader = system_leader(cluster, 0, None).await;
     let mut addresses = cluster.addresses();
     addresses.swap(0, leader);
-    let requesting = |endpoints| Operator { folder: operator.folder.clone(), endpoints };
+    let operator_at = |endpoints| Operator { folder: operator.folder.clone(), endpoints };
     let name = &cluster.servers[leader].spec().name;
     cluster.signal(&[leader], Signal::STOP);
-    assert_frozen_node_is_reported(&requesting(addresses.join(",")), name);
+    assert_frozen_node_is_reported(&operator_at(addresses.join(",")), name);
     // Freezing the successor costs `_system` its quorum, and no running node considers itself the leader.
     let second = system_leader(cluster, (leader + 1) % 3, Some(leader)).await;
     cluster.signal(&[second], Signal::STOP);
-    LISTS.iter().for_each(|list| is_listed(&requesting(addresses.join(",")), list, &[11]));
+    LISTS.iter().for_each(|list| is_listed(&operator_at(addresses.join(",")), list, &[11]));
     let (code, output, complaint) =
-        requesting(addresses[0].clone()).runs("ledger-admin cluster-status");
+        operator_at(addresses[0].clone()).runs("ledger-admin cluster-status");
     assert!(code == 1 && output.is_empty(), "{output}");
     assert!(complaint.contains(&format!("no node responded; {}", addresses[0])), "{complaint}");
     cluster.signal(&[leader, second], Signal::CONT);
@@ -244,15 +244,20 @@ async fn operator_commands_diagnose_outages() {
     let lag = operator.reports("ledger-admin lag-report", 10);
     assert!(lag.lines().any(|line| line.trim_end().ends_with("unreachable")), "{lag}");
     let vault = operator.reports("ledger-admin vault-status --namespace acme --vault 1", 10);
-    assert!(vault.contains("nodes 0 and 1 are consistent and serving"), "{vault}");
+    assert!(vault.contains("nodes 0 and 1 are consistent and available"), "{vault}");
     assert!(write_debug_bundle(&operator, "2 of 3 nodes").contains("unreachable.txt"));
 
     cluster.servers[1].kill();
     let status = operator.reports("ledger-admin cluster-status", 11);
-    assert!(status.contains("8 of 8 shards have no majority"), "{status}");
+    assert!(status.contains("8 of 8 shards have no quorum"), "{status}");
     assert!(status.contains("start node 1 or 2"), "{status}");
     let vault = operator.reports("ledger-admin vault-status --namespace acme --vault 1", 11);
-    assert!(vault.contains("WRITES UNAVAILABLE: start node 1 or 2; node 0 serves"), "{vault}");
+    assert!(
+        vault.contains(
+            "WRITES UNAVAILABLE: start node 1 or 2; node 0 has the only available replica"
+        ),
+        "{vault}"
+    );
 
     cluster.servers[0].kill();
     let (code, output, complaint) = operator.runs("ledger-admin cluster-status");

@@ -160,7 +160,7 @@ async fn browser_verifies_uploaded_files(
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make test-all"]
-async fn people_see_the_cluster_and_check_its_proofs_in_a_browser() {
+async fn web_ui_shows_status_and_verifies_proofs() {
     if !may_run_without_authorization() {
         return;
     }

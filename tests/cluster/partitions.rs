@@ -1,8 +1,8 @@
 //! A node that is partitioned from its peers, but not from its clients: watches, leader hints, probes and `cluster-status`.
 
 use ledger::test_hooks::DIAL_VARIABLE;
-use ledger_cli::process::ServerSpec;
 use ledger_client::{ChangeNotice, ChangeOptions, ClientConfig};
+use ledger_demo::process::ServerSpec;
 use ledger_proto::v1::health_service_client::HealthServiceClient;
 use ledger_proto::v1::system_discovery_service_client::SystemDiscoveryServiceClient;
 use tokio::net::{TcpListener, TcpStream};
@@ -197,6 +197,8 @@ async fn stalled_vault_move_ends_watches_and_is_reported_as_an_outage() {
     assert!(output.contains("WRITES UNAVAILABLE: the vault is frozen by a move"), "{output}");
     let stalled = "a vault move is stalled, 1 vault does not accept writes";
     operator.eventually_reports("ledger-admin cluster-status", 11, stalled).await;
+    let reason = "no quorum has confirmed the adoption of the vaults";
+    operator.eventually_reports("ledger-admin cluster-status", 11, reason).await;
 
     points.set("").await;
     operator.reports("ledger-admin cluster-status --wait-healthy 1m", 0);

@@ -20,9 +20,9 @@ const SNAPSHOT: &str = "/data/backups/snapshot-20240115.tar.gz";
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make test-all"]
-async fn pods_of_the_manifest_found_a_cluster_and_are_operated_as_the_guide_says() {
+async fn manifest_pods_bootstrap_and_follow_operator_guide() {
     let needed = "ip link add br0 type bridge && mount -t tmpfs tmpfs /run && setpriv --version";
-    let run = || run_isolated("cluster::pods::inside_of_namespaces", needed);
+    let run = || run_isolated("cluster::pods::isolated_child", needed);
     let Some(output) = tokio::task::block_in_place(run) else { return };
     eprintln!("in namespaces:\n{}", output.trim_end());
     assert!(output.contains("all pods were operated"));
@@ -30,7 +30,7 @@ async fn pods_of_the_manifest_found_a_cluster_and_are_operated_as_the_guide_says
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "started by pods_of_the_manifest_… in namespaces of its own"]
-async fn inside_of_namespaces() {
+async fn isolated_child() {
     if !is_isolated() {
         eprintln!("skipping: not running in private namespaces");
         return;
@@ -106,7 +106,7 @@ fn commands_of_the_guide_work(pods: &[Pod]) {
     pods[0].exec("ledger-cli put -n acme -v 1 --key colour --value blue");
     pods[0].exec("ledger-cli get -n acme -v 1 --key colour --trust-on-first-use");
     let vault = pods[1].exec("ledger-admin vault-status --namespace acme --vault 1");
-    assert!(vault.contains("nodes 0, 1 and 2 are consistent and serving"), "{vault}");
+    assert!(vault.contains("nodes 0, 1 and 2 are consistent and available"), "{vault}");
     let moved = pods[0].exec("ledger-admin stepdown --node 1");
     assert!(moved.starts_with("moved ") || moved.starts_with("node 1 leads"), "{moved}");
 }
@@ -156,7 +156,7 @@ async fn scale(machine: &Machine, manifest: &Manifest, pods: &mut Vec<Pod>) {
     terminate_surplus_pods(pods).await;
 }
 
-/// `kubectl scale` to three pods without decommissioning. Kubernetes terminates the other two at once, and they delay
+/// `kubectl scale` to three pods without decommissioning. Kubernetes terminates the other two together, and they delay
 /// their exit until no shard would lose its quorum.
 async fn terminate_surplus_pods(pods: &mut [Pod]) {
     for pod in &mut pods[3..] {
@@ -175,12 +175,12 @@ async fn terminate_surplus_pods(pods: &mut [Pod]) {
     })
     .await;
     let shards: Value = serde_json::from_str(&shards).unwrap();
-    let has_majority = |shard: &Value| {
+    let has_quorum = |shard: &Value| {
         let nodes = shard["voters"].as_array().unwrap();
         let names = nodes.iter().filter_map(Value::as_str);
         names.filter(|name| ["0", "1", "2"].contains(name)).count() >= 2
     };
-    assert!(shards.as_array().unwrap().iter().all(has_majority), "{shards}");
+    assert!(shards.as_array().unwrap().iter().all(has_quorum), "{shards}");
     pods[0].exec("ledger-cli put -n acme -v 1 --key scaled --value yes");
 }
 

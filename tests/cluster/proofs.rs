@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use ledger_cli::vaults::make_vault;
 use ledger_client::{ClientConfig, ClientError, SavedProof, TrustSource, VerifiedOptions};
+use ledger_demo::vaults::make_vault;
 use ledger_proof::{TimeRule, VerifiedValue};
 use ledger_tests::server_program;
 use ledger_types::{Operation, StateKey};
@@ -155,8 +155,8 @@ async fn proofs_from_another_cluster_are_rejected() {
     trusting.verified_get(vault, &keys(), any).await.unwrap();
 
     let root = cluster.directory("impostor");
-    let spec = ledger_cli::process::plan(server_program(), &root, 1);
-    let impostor = ledger_cli::process::start_all(spec.unwrap()).await.unwrap();
+    let spec = ledger_demo::process::plan(server_program(), &root, 1);
+    let impostor = ledger_demo::process::start_all(spec.unwrap()).await.unwrap();
     let fooled = client(vec![impostor[0].address()], &cluster.directory("naive")).await;
     let namespace = fooled.ensure_namespace("trusted").await.unwrap();
     let (same_vault, _) = make_vault(&fooled, namespace).await.unwrap();

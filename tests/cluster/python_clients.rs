@@ -47,7 +47,7 @@ impl Python {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make test-all"]
-async fn a_client_without_our_code_finds_its_way_on_every_node() {
+async fn generic_client_works_through_reflection() {
     let Some(python) = Python::find() else { return };
     let cluster = Cluster::start(3).await;
     for address in cluster.addresses() {
@@ -58,7 +58,7 @@ async fn a_client_without_our_code_finds_its_way_on_every_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make test-all"]
-async fn the_python_example_works_with_stubs_made_from_the_protocol_files() {
+async fn python_example_works_with_generated_stubs() {
     let Some(python) = Python::find() else { return };
     let cluster = Cluster::start(1).await;
     let stubs = cluster.directory("stubs");

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use ledger_cli::replicas::wait_converged;
 use ledger_client::ClientConfig;
+use ledger_demo::replicas::wait_converged;
 use ledger_proof::{BlockHeader, Frontier, hash};
 use ledger_shard::rows::{VaultRow, block_header_key, vault_row_key};
 use ledger_shard::{Family, RowWrite, StateView as _, StoreView};
@@ -87,7 +87,7 @@ async fn diverged_replica_is_quarantined() {
     let output = operator.reports(&line, 10);
     assert!(output.contains(&format!("DIVERGED on node {victim} since block ")), "{output}");
     let healthy = format!(
-        "; nodes {} and {} are consistent and serving",
+        "; nodes {} and {} are consistent and available",
         rest[0].min(rest[1]),
         rest[0].max(rest[1])
     );
@@ -99,7 +99,7 @@ async fn diverged_replica_is_quarantined() {
     let read = async || cluster.node(victim).read(vault, "key").await;
     assert_eq!(eventually("the node forwards reads", read).await, Some(b"through it".to_vec()));
     let here = cluster.replicas()[victim].tip(vault).await.unwrap_err();
-    let ledger_cli::replicas::ReplicaError::Rejected { status, .. } = here else {
+    let ledger_demo::replicas::ReplicaError::Rejected { status, .. } = here else {
         panic!("{here}")
     };
     assert_eq!(why(&status), (Code::FailedPrecondition, "VAULT_UNAVAILABLE".to_owned()));

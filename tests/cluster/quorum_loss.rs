@@ -4,8 +4,8 @@
 use std::fs;
 
 use ledger::test_hooks::PLANNER_SPEED_VARIABLE;
-use ledger_cli::replicas::wait_converged;
-use ledger_cli::vaults::make_vault;
+use ledger_demo::replicas::wait_converged;
+use ledger_demo::vaults::make_vault;
 use ledger_meta::commands::ReopenVaults;
 use ledger_meta::commands::SystemCommand;
 use ledger_meta::commands::vault_move::vault_move_key;

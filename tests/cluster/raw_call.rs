@@ -183,7 +183,7 @@ pub(crate) async fn rest_of(reply: &mut RecvStream) -> Result<Option<Status>, h2
 fn unframed(mut bytes: Bytes) -> Vec<Bytes> {
     let mut messages = Vec::new();
     while !bytes.is_empty() {
-        assert_eq!(bytes.get_u8(), 0, "answers are not compressed");
+        assert_eq!(bytes.get_u8(), 0, "responses are not compressed");
         let len = bytes.get_u32() as usize;
         messages.push(bytes.split_to(len));
     }

@@ -216,7 +216,7 @@ async fn snapshot_transfer_survives_sender_kill() {
         |is_log_truncated_past| *is_log_truncated_past,
     )
     .await;
-    // It serves at once, but is not ready until the snapshot is installed.
+    // It accepts requests immediately, but is not ready until the snapshot is installed.
     cluster.servers[AWAY].resume().unwrap();
     eventually("the node reports its shards", || async { cluster.node(AWAY).shards().await }).await;
     let sender = cluster.leader(SHARD).await;
@@ -254,7 +254,7 @@ async fn snapshot_transfer_survives_sender_kill() {
 
 async fn hibernated(node: &Node) -> BTreeSet<u64> {
     let shards = node.shards().await.unwrap();
-    shards.into_iter().filter(|(_, status)| status.is_hibernated).map(|(shard, _)| shard).collect()
+    shards.into_iter().filter(|(_, status)| status.is_asleep).map(|(shard, _)| shard).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -55,7 +55,7 @@ async fn wait_voters(cluster: &Cluster, expected: &BTreeSet<u64>) {
             let shards = node.shards().await?;
             let unstable = shards
                 .values()
-                .find(|status| !is_settled(status, expected) || status.is_hibernated);
+                .find(|status| !is_settled(status, expected) || status.is_asleep);
             if shards.len() != SHARDS || unstable.is_some() {
                 return Err(format!("{} shards at {number}: {unstable:?}", shards.len()));
             }
@@ -212,7 +212,7 @@ async fn copied_disk_is_rejected_during_and_after_its_original() {
     cluster.resume(original).await;
     client.write(vault, vec![set("k", b"2")]).await.unwrap();
 
-    // Run both at once. The copy has the same boot counter and a different address.
+    // Run both concurrently. The copy has the same boot counter and a different address.
     let mut beside = cluster.spare("beside");
     beside.name.clone_from(&cluster.servers[original].spec().name);
     beside.data_dir.clone_from(&copies[0]);

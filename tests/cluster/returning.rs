@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use ledger::cluster::commands::system_entry;
-use ledger_cli::replicas::wait_converged;
+use ledger_demo::replicas::wait_converged;
 use ledger_meta::commands::SystemCommand;
 use ledger_meta::commands::{ChangeReplicas, FinishChange, RemoveTombstones};
+use ledger_meta::controllers::system_entry;
 use ledger_proof::system_entity::{ShardEntity, SystemEntity as _, shard_key};
 use ledger_proto::internal::commands_client::CommandsClient;
 use ledger_proto::internal::{ProposeOutcome, ProposeRequest};

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use ledger_cli::vaults::make_vault;
 use ledger_client::ClientConfig;
+use ledger_demo::vaults::make_vault;
 use rustix::process::Signal;
 use tokio::task::JoinSet;
 

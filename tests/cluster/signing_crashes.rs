@@ -97,7 +97,7 @@ async fn concurrent_checkpoints_never_regress_while_log_grows() {
             }
         }
     });
-    let requesting: Vec<_> = (0..4)
+    let requests: Vec<_> = (0..4)
         .map(|_| {
             let node = node.clone();
             tokio::spawn(async move {
@@ -110,7 +110,7 @@ async fn concurrent_checkpoints_never_regress_while_log_grows() {
         })
         .collect();
     let mut roots = std::collections::BTreeMap::new();
-    for one in requesting {
+    for one in requests {
         let notes = one.await.unwrap();
         assert!(notes.is_sorted_by_key(|note| note.size), "each caller's checkpoints grow");
         for note in notes {

@@ -103,7 +103,7 @@ async fn cli_output_escapes_hostile_names_in_every_command() {
         ("vault check-integrity {place}", &[]),
         ("vault snapshot {place}", &[]),
         ("vault-status", &by_name),
-        ("status --groups", &[]),
+        ("status --shards", &[]),
         ("cluster info", &[]),
         ("put {place} --value v --key", &[HOSTILE]),
         ("delete {place} --key", &[&gone]),

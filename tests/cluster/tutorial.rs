@@ -5,7 +5,7 @@
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
-use ledger_cli::process;
+use ledger_demo::process;
 use ledger_tests::{repository_file, server_program, tool_program};
 
 /// Path of the tutorial, from the root of the repository.

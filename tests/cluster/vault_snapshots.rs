@@ -230,11 +230,11 @@ impl StoppedSnapshot {
     ) -> JoinHandle<Result<v1::CreateSnapshotResponse, Status>> {
         self.set(false).await;
         let node = self.cluster.node(0);
-        let requested = tokio::spawn(async move { in_turn(&node, vault, None).await });
+        let request = tokio::spawn(async move { in_turn(&node, vault, None).await });
         let is_begun =
             |found: &BTreeSet<_>| found.iter().any(|name: &String| name.ends_with(".part"));
         until("the snapshot has started", async || names(self.server(), vault), is_begun).await;
-        requested
+        request
     }
 
     /// Unblocks pages and waits until no files of a vault's snapshots are left.
@@ -251,9 +251,9 @@ async fn vault_snapshot_leaves_no_files_when_interrupted() {
     let [late, deleted, killed] = vaults[..] else { panic!("{vaults:?}") };
     let node = bench.cluster.node(0);
     // A client that disconnects. Until then, its request occupies the only slot.
-    let requested = bench.begin(late).await;
+    let request = bench.begin(late).await;
     assert_rejected(snapshot(&node, killed).await, Code::ResourceExhausted, "OVERLOADED");
-    requested.abort();
+    request.abort();
     bench.assert_left_nothing(late).await;
     // A deadline that expires meanwhile.
     bench.set(false).await;
@@ -261,15 +261,15 @@ async fn vault_snapshot_leaves_no_files_when_interrupted() {
     assert!(matches!(rejected.code(), Code::DeadlineExceeded | Code::Cancelled), "{rejected:?}");
     bench.assert_left_nothing(late).await;
     // A vault that is deleted meanwhile.
-    let requested = bench.begin(deleted).await;
+    let request = bench.begin(deleted).await;
     delete_vault(&node, deleted).await.unwrap();
     bench.set(true).await;
-    assert_rejected(requested.await.unwrap(), Code::NotFound, "VAULT_DELETED");
+    assert_rejected(request.await.unwrap(), Code::NotFound, "VAULT_DELETED");
     bench.assert_left_nothing(deleted).await;
     // Kill the server while a snapshot is in progress.
-    let requested = bench.begin(killed).await;
+    let request = bench.begin(killed).await;
     bench.cluster.servers[0].kill();
-    assert!(requested.await.unwrap().is_err());
+    assert!(request.await.unwrap().is_err());
     assert_eq!(names(bench.server(), killed).len(), 1);
     bench.points.write("");
     bench.cluster.resume(0).await;

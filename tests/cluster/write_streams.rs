@@ -56,22 +56,22 @@ async fn take(
 
 fn success(streamed: &Streamed) -> &v1::WriteSuccess {
     match streamed {
-        Streamed::Reply(v1::WriteResponse { result: Some(Written::Success(success)) }) => success,
+        Streamed::Answer(v1::WriteResponse { result: Some(Written::Success(success)) }) => success,
         other => panic!("{other:?}"),
     }
 }
 
-fn rejection(streamed: &Streamed) -> &v1::WriteError {
+fn write_error(streamed: &Streamed) -> &v1::WriteError {
     match streamed {
-        Streamed::Reply(v1::WriteResponse { result: Some(Written::Error(error)) }) => error,
+        Streamed::Answer(v1::WriteResponse { result: Some(Written::Error(error)) }) => error,
         other => panic!("{other:?}"),
     }
 }
 
-fn rejection(streamed: &Streamed) -> &v1::Rejection {
+fn rejection(streamed: &Streamed) -> &v1::Refusal {
     match streamed {
-        Streamed::Rejection(rejection) => rejection,
-        Streamed::Reply(reply) => panic!("{reply:?}"),
+        Streamed::Refusal(rejection) => rejection,
+        Streamed::Answer(reply) => panic!("{reply:?}"),
     }
 }
 
@@ -107,7 +107,7 @@ async fn stream_responses_match_unary_writes(node: &Node, vault: VaultRef) {
     assert!(missing.reason == "INVALID_ARGUMENT" && missing.fields == ["write"], "{missing:?}");
     let unknown = rejection(&replies[&3]);
     assert_eq!((unknown.code, unknown.reason.as_str()), (5, "VAULT_NOT_FOUND"));
-    let taken = rejection(&replies[&4]);
+    let taken = write_error(&replies[&4]);
     assert_eq!((taken.code(), taken.key.as_str()), (v1::WriteErrorCode::KeyExists, "again"));
     assert_eq!(success(&replies[&5]).tx_id, success(&first[&7]).tx_id, "one transaction");
     let proved = success(&replies[&6]);
@@ -223,7 +223,7 @@ async fn write_stream_applies_backpressure_to_client_that_does_not_read() {
     };
     let ((), taken) = tokio::join!(sending, take(&mut replies, all as usize));
     for streamed in taken.values() {
-        assert_eq!(rejection(streamed).code(), v1::WriteErrorCode::KeyExists);
+        assert_eq!(write_error(streamed).code(), v1::WriteErrorCode::KeyExists);
     }
     assert!(replies.message().await.unwrap().is_none(), "each write gets exactly one response");
 }

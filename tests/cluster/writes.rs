@@ -12,7 +12,7 @@ use super::harness::*;
 const VAULTS: usize = 6;
 const ROUNDS: usize = 20;
 
-/// Each acknowledged write is visible at once through every node, whichever node accepted it.
+/// Each acknowledged write is immediately visible through every node, whichever node accepted it.
 async fn writes_are_visible_on_all_nodes(nodes: &[Node], vaults: &[VaultRef]) {
     let mut writers = JoinSet::new();
     for (number, &vault) in vaults.iter().enumerate() {

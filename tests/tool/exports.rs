@@ -41,7 +41,7 @@ fn chunk(number: usize) -> v1::ExportBulkResponse {
 }
 
 /// Returns the number of the first requested chunk.
-fn requested(request: &v1::ExportBulkRequest) -> usize {
+fn first_chunk(request: &v1::ExportBulkRequest) -> usize {
     if request.cursor.is_empty() { 0 } else { request.cursor.parse().unwrap() }
 }
 
@@ -49,7 +49,7 @@ fn requested(request: &v1::ExportBulkRequest) -> usize {
 pub(super) fn send_all(node: &Node) {
     *node.exports.delay.lock() = Duration::ZERO;
     node.exports
-        .reply(|_, request| Ok((requested(request)..CHUNKS).map(|n| Ok(chunk(n))).collect()));
+        .reply(|_, request| Ok((first_chunk(request)..CHUNKS).map(|n| Ok(chunk(n))).collect()));
 }
 
 /// Makes the node send two chunks, break the stream, and then stop responding.
@@ -58,7 +58,7 @@ fn send_two(node: &Arc<Node>) {
     let silent = node.clone();
     node.exports.reply(move |_, request| {
         *silent.exports.delay.lock() = FOREVER;
-        let first = requested(request);
+        let first = first_chunk(request);
         let sent = (first..CHUNKS).take(2).map(|number| Ok(chunk(number)));
         Ok(sent.chain([Err(Status::unavailable("the node stops"))]).collect())
     });

@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     #[ignore = "make test-all"]
-    fn the_module_can_be_built_again() {
+    fn wasm_module_rebuilds() {
         let sysroot = Command::new("rustc").args(["--print", "sysroot"]).output().unwrap().stdout;
         let sysroot = String::from_utf8(sysroot).unwrap();
         if !Path::new(sysroot.trim()).join("lib/rustlib").join(TARGET).join("lib").exists() {

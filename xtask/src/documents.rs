@@ -156,10 +156,13 @@ mod tests {
     #[test]
     fn unknown_test_name_is_reported() {
         let file = |path: &str, text: &str| TextFile { path: path.into(), text: text.into() };
-        let page = file("docs/a.md", "`a_disk_that_is_full`\n`a_disk_that_is_gone`, `max_bytes`");
-        let code = file("src/a.rs", "#[test]\nfn a_disk_that_is_full() {}\n");
+        let page = file(
+            "docs/a.md",
+            "`full_disk_rejects_all_writes`\n`lost_disk_is_rebuilt_from_peers`, `max_bytes`",
+        );
+        let code = file("src/a.rs", "#[test]\nfn full_disk_rejects_all_writes() {}\n");
         let found = check_tests(&[&page], &[&code]);
         let found: Vec<String> = found.iter().map(ToString::to_string).collect();
-        assert_eq!(found, ["docs/a.md:2: there is no test a_disk_that_is_gone"]);
+        assert_eq!(found, ["docs/a.md:2: there is no test lost_disk_is_rebuilt_from_peers"]);
     }
 }

@@ -56,7 +56,7 @@ pub struct TextFile {
 
 /// Why a check could not run.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum Error {
     /// A file or directory could not be read.
     #[error("failed to read {path}: {source}")]

@@ -76,19 +76,18 @@ mod tests {
 
     #[test]
     fn unmatched_test_name_lists_available_tests() {
-        let list = "cluster::drill::a_disk_is_lost: test\ncluster::drill::disks_fill_up: test\n\n\
+        let list = "cluster::drill::disk_loss: test\ncluster::drill::full_disks: test\n\n\
                     2 tests, 0 benchmarks\n";
         let (all, module) = (test_names(list), "cluster::drill::");
-        assert_eq!(all, ["cluster::drill::a_disk_is_lost", "cluster::drill::disks_fill_up"]);
+        assert_eq!(all, ["cluster::drill::disk_loss", "cluster::drill::full_disks"]);
         let chosen = |name| named(&all, module, name);
         assert_eq!(chosen("").unwrap(), all);
-        assert_eq!(chosen("lost").unwrap(), ["cluster::drill::a_disk_is_lost"]);
+        assert_eq!(chosen("loss").unwrap(), ["cluster::drill::disk_loss"]);
         // The module's name is part of every test name, and must not match.
-        for wrong in ["a_disk_is_losst", "drill", "cluster::drill::disks_fill_up"] {
+        for wrong in ["disk_losss", "drill", "cluster::drill::full_disks"] {
             let rejection = chosen(wrong).unwrap_err().to_string();
-            let expected = format!(
-                "no test matches {wrong:?}; available tests:\n  a_disk_is_lost\n  disks_fill_up"
-            );
+            let expected =
+                format!("no test matches {wrong:?}; available tests:\n  disk_loss\n  full_disks");
             assert_eq!(rejection, expected);
         }
         assert!(named(&[], module, "").is_err(), "an empty selection is an error");

@@ -117,7 +117,7 @@ impl Build {
 
 #[test]
 #[ignore = "make test-all"]
-fn every_file_is_compiled_once_and_kept_for_other_profiles() {
+fn cache_is_shared_between_profiles() {
     let build = Build::new();
     let (objects, printed) = build.compile_all(&["-O0", "-g", "-DKEPT=1"]);
     assert_eq!(build.sum_of_parts(&objects), i32::try_from(FILES).unwrap());
@@ -143,7 +143,7 @@ fn every_file_is_compiled_once_and_kept_for_other_profiles() {
 
 #[test]
 #[ignore = "make test-all"]
-fn other_definitions_and_headers_are_another_library() {
+fn cache_key_covers_definitions_and_headers() {
     let build = Build::new();
     build.compile_all(&["-DONE"]);
     let groups = build.take_calls().len();
@@ -157,7 +157,7 @@ fn other_definitions_and_headers_are_another_library() {
 
 #[test]
 #[ignore = "make test-all"]
-fn files_that_clash_are_compiled_one_by_one() {
+fn unity_conflict_falls_back_to_separate_compilation() {
     let build = Build::new();
     for number in [0, 1] {
         let text = format!(
@@ -172,7 +172,7 @@ fn files_that_clash_are_compiled_one_by_one() {
 
 #[test]
 #[ignore = "make test-all"]
-fn a_file_that_does_not_compile_leaves_nothing_behind_and_can_be_mended() {
+fn compile_error_is_not_cached() {
     let build = Build::new();
     build.write_source(0, "int part_0() { return missing; }\n");
     let object = build.path("out/0.o");
@@ -188,7 +188,7 @@ fn a_file_that_does_not_compile_leaves_nothing_behind_and_can_be_mended() {
 
 #[test]
 #[ignore = "make test-all"]
-fn a_build_that_is_killed_leaves_no_half_group_behind() {
+fn killed_build_leaves_no_partial_output() {
     let build = Build::new();
     // The compiler writes a part of the object, and its caller is killed.
     let write = r#"[ "$before" != -o ] || echo half >"$argument""#;
@@ -206,7 +206,7 @@ fn a_build_that_is_killed_leaves_no_half_group_behind() {
 
 #[test]
 #[ignore = "make test-all"]
-fn builds_at_the_same_time_share_whole_groups() {
+fn concurrent_builds_share_unity_groups() {
     let builds = [Build::new(), Build::new()];
     fs::remove_dir(builds[1].path("cache")).unwrap();
     symlink(builds[0].path("cache"), builds[1].path("cache")).unwrap();
@@ -234,7 +234,7 @@ fn builds_at_the_same_time_share_whole_groups() {
 
 #[test]
 #[ignore = "make test-all"]
-fn a_cache_that_cannot_be_written_costs_only_the_cache() {
+fn unwritable_cache_does_not_fail_build() {
     let build = Build::new();
     fs::remove_dir(build.path("cache")).unwrap();
     fs::write(build.path("cache"), "a file in the way").unwrap();

@@ -28,7 +28,7 @@ fn set_up(programs: &[&str]) -> (bool, String) {
 }
 
 #[test]
-fn setup_lists_all_missing_tools_at_once() {
+fn setup_lists_all_missing_tools() {
     let (is_content, output) = set_up(&["cargo"]);
     assert!(
         !is_content && output.contains("apt-get install protobuf-compiler g++ make"),

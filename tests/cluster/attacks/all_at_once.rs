@@ -155,9 +155,9 @@ async fn join_without_credentials(on: &Victim) -> Result<(), Broken> {
 /// Queries vaults that do not exist, and waits for all requests to finish.
 async fn query_missing_vaults(on: &Victim) -> Result<(), Broken> {
     let node = Node::from(ELSEWHERE, &on.grpc.to_string());
-    let mut requesting =
+    let mut requests =
         request_cosignatures_for_missing_vaults(&node, &Default::default(), FEW as u64).await?;
-    while requesting.join_next().await.is_some() {}
+    while requests.join_next().await.is_some() {}
     Ok(())
 }
 
@@ -314,7 +314,7 @@ impl Besieged {
             if let Ok((status, body)) = server.http_get("/readyz").await
                 && status != 200
             {
-                eprintln!("node {name} answers {status}: {body}");
+                eprintln!("node {name} returned {status}: {body}");
                 not_ready.insert(name.clone());
             }
         }
@@ -352,7 +352,7 @@ impl Besieged {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make test-all"]
-async fn all_hostile_clients_at_once_harm_no_node() {
+async fn nodes_survive_concurrent_hostile_clients() {
     let besieged = Besieged::start().await;
     let siege = Siege::begin(&besieged.victims);
     besieged.p99("during the attacks", siege.wait(&besieged)).await;

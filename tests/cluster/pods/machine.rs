@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 
-use ledger_cli::process::{READY_TIMEOUT, Server, ServerSpec};
+use ledger_demo::process::{READY_TIMEOUT, Server, ServerSpec};
 use ledger_tests::{server_program, tool_program};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
