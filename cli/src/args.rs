@@ -19,7 +19,7 @@ use crate::{help, time};
 pub(crate) struct GlobalOptions {
     /// Comma-separated node addresses (host:port). The remaining nodes are discovered.
     #[arg(
-        long = "addresses", help_heading = help::CONNECTION,
+        long = "addresses", value_name = "HOST:PORT", help_heading = help::CONNECTION,
         visible_alias = "endpoints",
         short = 'a',
         env = "LEDGER_ENDPOINTS",
@@ -34,12 +34,17 @@ pub(crate) struct GlobalOptions {
     pub(crate) tls_dir: Option<PathBuf>,
 
     /// Output format. Default: table; json for workload.
-    #[arg(long, short = 'o', env = "LEDGER_OUTPUT", help_heading = help::OUTPUT, value_enum, global = true)]
+    #[arg(
+        long, short = 'o', value_name = "FORMAT",
+        env = "LEDGER_OUTPUT", help_heading = help::OUTPUT,
+        value_enum,
+        global = true
+    )]
     pub(crate) output: Option<Format>,
 
     /// Timeout of each request, including retries.
     #[arg(
-        long,
+        long, value_name = "DURATION",
         env = "LEDGER_DEADLINE", help_heading = help::CONNECTION,
         default_value = "10s",
         value_parser = time::duration,
@@ -65,7 +70,7 @@ pub(crate) struct GlobalOptions {
     pub(crate) state_dir: Option<PathBuf>,
 
     /// Client ID that the cluster uses to deduplicate writes [default: random].
-    #[arg(long, env = "LEDGER_CLIENT_ID", help_heading = help::CONNECTION, global = true)]
+    #[arg(long, value_name = "ID", env = "LEDGER_CLIENT_ID", help_heading = help::CONNECTION, global = true)]
     pub(crate) client_id: Option<String>,
 
     /// The content of the trust file, read before the command runs.
@@ -95,7 +100,7 @@ pub(crate) struct VaultChoice {
     #[arg(long, short = 'n', env = "LEDGER_NAMESPACE", help_heading = help::VAULT)]
     pub(crate) namespace: String,
     /// Vault ID. Vault 0 holds the namespace-level entities.
-    #[arg(long, short = 'v', env = "LEDGER_VAULT", help_heading = help::VAULT, default_value_t = 0)]
+    #[arg(long, value_name = "ID", short = 'v', env = "LEDGER_VAULT", help_heading = help::VAULT, default_value_t = 0)]
     pub(crate) vault: u64,
 }
 

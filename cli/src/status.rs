@@ -9,6 +9,7 @@
 mod node;
 mod replica;
 mod shard;
+mod wait;
 
 use ledger_client::{Client, ClientError};
 use serde::Serialize;
@@ -22,6 +23,7 @@ use crate::{program_name, stdio};
 pub(crate) use node::{Node, Process, SystemMembers};
 pub(crate) use replica::{Follower, Replica};
 pub(crate) use shard::{ReplicaCopy, Shard, ShardCondition, ShardLoad};
+pub(crate) use wait::Wait;
 
 /// The state of a cluster, as reported by its nodes.
 #[derive(Debug, Serialize)]
@@ -34,6 +36,8 @@ pub(crate) struct ClusterStatus {
     pub(crate) nodes: Vec<Node>,
     /// All shards, sorted by number.
     pub(crate) shards: Vec<Shard>,
+    /// What replica placement is waiting for or blocked by. Empty if the leader of `_system` did not respond.
+    pub(crate) waits: Vec<Wait>,
     /// The replicas on responding nodes, sorted by shard. There may be many, so only `status` prints them.
     #[serde(skip)]
     pub(crate) replicas: Vec<Replica>,
@@ -66,7 +70,9 @@ impl ClusterStatus {
             errors.iter().filter(|(address, _)| nodes.iter().all(|node| node.address != *address));
         let unidentified =
             unidentified.map(|(address, error)| Node::unidentified(address, error)).collect();
+        let statuses = responses.iter().filter_map(|one| one.status.as_ref().ok());
         ClusterStatus {
+            waits: statuses.flat_map(|status| &status.placement_waits).map(Wait::of).collect(),
             summary: health.headline(),
             severity: health.severity(),
             shards: health.shards.iter().map(Shard::of_health).collect(),
@@ -80,7 +86,10 @@ impl ClusterStatus {
     pub(crate) fn node(&self, name: &str) -> Result<&Node, Failure> {
         self.nodes.iter().find(|node| node.name == name).ok_or_else(|| {
             let known: Vec<&str> = self.nodes.iter().map(|node| node.name.as_str()).collect();
-            Failure::usage(format!("there is no node {name}; known nodes: {}", known.join(", ")))
+            Failure::usage(format!(
+                "there is no node named {name}; known nodes: {}",
+                known.join(", ")
+            ))
         })
     }
 

@@ -30,7 +30,7 @@ pub(crate) async fn query_all_nodes(
 ) -> Result<(Client, Vec<NodeStatusResult>), Failure> {
     let client = Client::unconnected(session::config(global))?;
     let replies = client.query_nodes(global.deadline.min(TIME_MAX)).await;
-    Ok((client, received(replies)?))
+    Ok((client, require_any_response(replies)?))
 }
 
 /// Sends a read-only request to the leader of `_system`, and hedges it with a delayed status query to all nodes. Fails
@@ -44,12 +44,12 @@ where
 {
     let client = Client::unconnected(session::config(global))?;
     let time_max = global.deadline.min(TIME_MAX);
-    let requested = timeout(time_max, probe(client.with_deadline(time_max)));
+    let request = timeout(time_max, probe(client.with_deadline(time_max)));
     // The leader's response is returned as `Err`, so that `try_join!` cancels the other future.
     let leader = async {
         let late =
             ClientError::DeadlineExceeded { waited: time_max, outcome_unknown: false, last: None };
-        match requested.await.unwrap_or(Err(late)) {
+        match request.await.unwrap_or(Err(late)) {
             Ok(reply) => Err(reply),
             Err(error) => Ok(error),
         }
@@ -60,12 +60,12 @@ where
     };
     match tokio::try_join!(leader, others) {
         Err(reply) => Ok(Replied::Leader(reply)),
-        Ok((error, replies)) => Ok(Replied::Others(error, received(replies)?)),
+        Ok((error, replies)) => Ok(Replied::Others(error, require_any_response(replies)?)),
     }
 }
 
 /// Returns the status responses of the nodes. Fails if no node responded.
-fn received(replies: Vec<NodeStatusResult>) -> Result<Vec<NodeStatusResult>, Failure> {
+fn require_any_response(replies: Vec<NodeStatusResult>) -> Result<Vec<NodeStatusResult>, Failure> {
     match replies.iter().find_map(|one| Some((one, one.status.as_ref().err()?))) {
         Some((first, error)) if replies.iter().all(|one| one.status.is_err()) => {
             Err(Failure::failed(format!(

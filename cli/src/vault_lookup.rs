@@ -34,13 +34,13 @@ async fn namespace(
     };
     // A node that does not know the name queries the metadata leader, which may be down.
     let client = client.with_deadline(session::NAME_LOOKUP_TIMEOUT);
-    let mut requesting = JoinSet::new();
+    let mut requests = JoinSet::new();
     for node in status.reachable_nodes() {
         let (client, address, name) = (client.clone(), node.address.clone(), name.to_owned());
-        requesting.spawn(async move { client.namespace_at(&address, &name).await });
+        requests.spawn(async move { client.namespace_at(&address, &name).await });
     }
     let mut last = None;
-    while let Some(reply) = requesting.join_next().await {
+    while let Some(reply) = requests.join_next().await {
         match reply.expect("asking for a namespace does not panic") {
             Ok(found) => return number.map_or(Ok(found), |id| session::only_one(id, found)),
             Err(error) => {

@@ -45,7 +45,7 @@ impl Session {
     /// The context of this session's results. Call it after the read, which may have followed a newer trust bundle.
     pub(crate) async fn context(&self) -> Result<Context, Failure> {
         let rule = match self.client.trust_bundle().await?.threshold {
-            Threshold::Majority => "a majority is needed".to_owned(),
+            Threshold::Majority => "a quorum is needed".to_owned(),
             Threshold::Fixed(count) => format!("{count} needed"),
         };
         Ok(Context { namespace_name: self.namespace_name.clone(), rule })

@@ -3,7 +3,7 @@
 //!
 //! This module sequences the steps and collects the result. Block validation is delegated to the replay, and signature
 //! validation to the verified read. A missing response is never a finding. A chain whose root differs from the
-//! checkpoint's is never accepted if another replica serves a better one.
+//! checkpoint's is never accepted if another replica returns a better one.
 
 mod chain;
 mod finding;
@@ -122,7 +122,7 @@ impl Audit {
     }
 
     /// Replays up to the checkpoint, either from the current position or from genesis. From genesis, it tries each
-    /// replica in turn until one serves the signed log without a finding.
+    /// replica in turn until one returns the signed log without a finding.
     async fn replay(&mut self, mut reported: impl FnMut(Progress)) {
         let Some(checkpoint) = self.checkpoint.clone() else { return };
         let of = checkpoint.size;
@@ -182,7 +182,7 @@ impl Audit {
                 best = Some((attempt, member));
             }
         }
-        // No replica serves a chain without a finding: the findings of the best one are reported. If its chain is the
+        // No replica returns a chain without a finding: the findings of the best one are reported. If its chain is the
         // signed log, with the transactions that its headers commit to, no single node is at fault.
         if let Some((attempt, member)) = best {
             let is_everybodys = self.is_signed && !attempt.findings.iter().any(is_of_one_node);
@@ -231,12 +231,12 @@ impl Audit {
     async fn compare_replicas(&mut self) {
         self.replicas.clear();
         let Some((attempt, source)) = self.accepted.take() else {
-            let silent = self
+            let unresponsive = self
                 .members
                 .iter()
                 .cloned()
                 .map(|member| ReplicaReport::new(member, AuditOutcome::Unavailable));
-            self.replicas = silent.collect();
+            self.replicas = unresponsive.collect();
             return;
         };
         let bundle = match self.client.trust_bundle().await {

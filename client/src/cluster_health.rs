@@ -102,9 +102,9 @@ impl NodeHealth {
             "reachable": self.summary.is_some(),
             "state": self.state(),
             "not_ready": summary.not_ready,
-            "leads": summary.leaders_count,
+            "leaders": summary.leaders_count,
             "replicas": summary.groups_count,
-            "behind": self.behind,
+            "lag_entries": self.behind,
             "disk_size_bytes": summary.disk_size_bytes,
             "disk_free_bytes": summary.disk_free_bytes,
             "diverged_vaults": summary.diverged_vaults,
@@ -166,8 +166,8 @@ impl ClusterHealth {
                 "leader": shard.leader,
                 "voters": shard.voters,
                 "vaults": shard.vaults,
-                "has_majority": shard.has_majority,
-                "takes_writes": shard.outage.is_none(),
+                "has_quorum": shard.has_quorum,
+                "accepts_writes": shard.outage.is_none(),
                 "problem": shard.problem,
             })
         });
@@ -203,18 +203,18 @@ impl ClusterHealth {
     /// Describes the shards and vaults that do not accept writes, and why.
     fn outages(&self) -> Vec<String> {
         let data = || self.shards.iter().filter(|shard| shard.number != 0);
-        let lost = || data().filter(|shard| !shard.has_majority);
+        let lost = || data().filter(|shard| !shard.has_quorum);
         let mut findings = Vec::new();
-        if self.shards.iter().any(|shard| shard.number == 0 && !shard.has_majority) {
-            findings.push("the metadata shard 0 has no majority".to_owned());
+        if self.shards.iter().any(|shard| shard.number == 0 && !shard.has_quorum) {
+            findings.push("the metadata shard 0 has no quorum".to_owned());
         }
         if lost().next().is_some() {
             let have = if lost().count() == 1 { "has" } else { "have" };
             let shards =
                 format!("{} of {}", lost().count(), counted(data().count() as u64, "shard"));
-            findings.push(format!("{shards} {have} no majority"));
+            findings.push(format!("{shards} {have} no quorum"));
         }
-        findings.extend(self.shard_problems(|shard| shard.has_majority && shard.outage.is_some()));
+        findings.extend(self.shard_problems(|shard| shard.has_quorum && shard.outage.is_some()));
         let vaults = data().map(|shard| match shard.outage {
             Some(Outage::Shard) => shard.vaults,
             Some(Outage::Vaults(count)) => count,
@@ -307,7 +307,7 @@ fn nodes(statuses: &[&v1::GetStatusResponse]) -> Vec<NodeHealth> {
             ..NodeHealth::default()
         });
         // Use the most recent contact. The node itself reports 0.
-        let silence = node.last_contact_seconds.unwrap_or(u64::MAX).min(known.last_contact_seconds);
+        let silence = node.last_contact_seconds.unwrap_or(u64::MAX).min(known.silent_seconds);
         node.last_contact_seconds = Some(silence);
     }
     for group in groups(statuses) {
@@ -377,14 +377,14 @@ mod tests {
         let alone = "No fault tolerance: stopping a node makes its shards unavailable.";
         let (code, output) = headline(1, &[], &[&[1], &[1]]);
         assert!(code == 0 && output.ends_with(alone), "{output}");
-        // Shard 1 has lost its majority; `_system` and shard 2 have theirs.
+        // Shard 1 has lost its quorum; `_system` and shard 2 have theirs.
         let five: &[&[u64]] = &[&[1, 2, 3, 4, 5], &[1, 4, 5], &[1, 2, 3]];
-        let lost = "DEGRADED: 1 of 2 shards has no majority, 3 vaults do not accept writes. Do not stop a node.";
+        let lost = "DEGRADED: 1 of 2 shards has no quorum, 3 vaults do not accept writes. Do not stop a node.";
         assert_eq!(headline(5, &[4, 5], five), (11, lost.to_owned()));
         let (code, output) = headline(5, &[4], five);
         assert!(code == 10 && output.contains("node 3 is unreachable"), "{output}");
         let (code, output) = headline(3, &[2, 3], &[&[1, 2, 3], &[1]]);
-        assert!(code == 11 && output.contains("the metadata shard 0 has no majority."), "{output}");
+        assert!(code == 11 && output.contains("the metadata shard 0 has no quorum."), "{output}");
     }
 
     #[test]
@@ -398,7 +398,7 @@ mod tests {
         assert_eq!(problem(&[4, 5], &[4, 5]).as_deref(), Some("start nodes 3 and 4"));
         let many = problem(&[3, 4, 5, 6], &[1, 3, 4, 5, 6]);
         assert_eq!(many.as_deref(), Some("start 2 of the nodes 2, 3, 4 and 5"));
-        assert_eq!(problem(&[4], &[1, 2, 4]), None, "a majority is left");
+        assert_eq!(problem(&[4], &[1, 2, 4]), None, "a quorum remains");
     }
 
     #[test]
@@ -424,11 +424,11 @@ mod tests {
             }
             ClusterHealth::of(&all)
         };
-        assert_eq!(with(|shard| shard.is_hibernated = true).severity(), Severity::Fine);
+        assert_eq!(with(|shard| shard.is_asleep = true).severity(), Severity::Fine);
         let electing = with(|_| {});
         assert_eq!(electing.severity(), Severity::Degraded);
         assert_eq!(electing.shards[1].problem.as_deref(), Some("leader election in progress"));
-        let corrupt = with(|shard| shard.corruption = "block 7".to_owned());
+        let corrupt = with(|shard| shard.damage = "block 7".to_owned());
         assert!(corrupt.shards[1].problem.as_ref().unwrap().starts_with("every replica"));
     }
 
@@ -486,13 +486,17 @@ mod tests {
         assert_reported(recovering, 11, "until the quorum recovery ends, 3 vaults");
         let all_in = |state| changed(&[0, 1, 2], |one| one.node.as_mut().unwrap().set_state(state));
         assert_reported(all_in(v1::NodeState::Draining), 11, "2 shards: shutting down on nodes");
-        assert_reported(all_in(v1::NodeState::NoQuorum), 11, "shard 0: no quorum responds");
+        assert_reported(all_in(v1::NodeState::NoQuorum), 11, "shard 0: no quorum is reachable");
     }
 
     #[test]
     fn unhealthy_voter_degrades_shard() {
         let lagging = changed(&[2], |status| status.groups[1].is_lagging = true);
-        assert_reported(lagging, 10, "shard 1: the replica lags behind on node 2");
+        assert_reported(lagging, 10, "shard 1: the replica is lagging on node 2");
+        let corrupt = changed(&[2], |status| {
+            status.node.as_mut().unwrap().store_corruption = "checksum mismatch".to_owned();
+        });
+        assert_reported(corrupt, 10, "the store is corrupt and awaits replacement on node 2");
         let cut_off = changed(&[2], |status| status.groups[1].is_leaderless = true);
         assert_reported(cut_off, 10, "shard 1: no contact with the leader on node 2");
         let diverged = changed(&[2], |status| status.groups[1].diverged_vaults = 1);
@@ -500,7 +504,7 @@ mod tests {
         let missing = changed(&[2], |status| status.groups.truncate(1));
         assert_reported(missing, 10, "shard 1: the replica is missing on node 2");
         // Node 4 was removed from the cluster, and its replica is not replaced yet.
-        assert_reported(headline(3, &[], &[&[1, 2, 3], &[1, 2, 4]]), 10, "missing on node #4");
+        assert_reported(headline(3, &[], &[&[1, 2, 3], &[1, 2, 4]]), 10, "missing on node id:4");
     }
 
     #[test]

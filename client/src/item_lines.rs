@@ -4,13 +4,14 @@
 
 use std::io::{self, Write};
 
+use ledger_proof::display::rfc3339;
 use serde::Serialize;
 
 /// An entity; exactly one of `value` and `value_hex` is set.
 #[derive(Serialize)]
 struct EntityLine<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
-    expires_at: Option<u64>,
+    expires_at: Option<String>,
     key: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<&'a str>,
@@ -26,7 +27,7 @@ struct RelationshipLine<'a> {
 }
 
 /// Writes an entity as one line, with `value` if it is valid UTF-8 and `value_hex` otherwise. `expires_at` is in Unix
-/// seconds and is omitted if 0 (never).
+/// seconds. It is written as an RFC 3339 time, and omitted if 0 (never).
 pub fn write_entity(
     out: &mut impl Write,
     key: &str,
@@ -35,7 +36,7 @@ pub fn write_entity(
 ) -> io::Result<()> {
     let text = std::str::from_utf8(value).ok();
     let line = EntityLine {
-        expires_at: (expires_at != 0).then_some(expires_at),
+        expires_at: (expires_at != 0).then(|| rfc3339(expires_at)),
         key,
         value: text,
         value_hex: text.is_none().then(|| hex::encode(value)),
@@ -69,7 +70,7 @@ mod tests {
         write_entity(&mut out, "k", &[0xff, 0], 9).unwrap();
         write_relationship(&mut out, "doc:1", "viewer", "user:a").unwrap();
         let lines = "{\"key\":\"k\\n\\\"\",\"value\":\"text\"}\n\
-                     {\"expires_at\":9,\"key\":\"k\",\"value_hex\":\"ff00\"}\n\
+                     {\"expires_at\":\"1970-01-01T00:00:09Z\",\"key\":\"k\",\"value_hex\":\"ff00\"}\n\
                      {\"relation\":\"viewer\",\"resource\":\"doc:1\",\"subject\":\"user:a\"}\n";
         assert_eq!(String::from_utf8(out).unwrap(), lines);
     }

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::error::ClientError;
-use crate::transaction::{WriteAck, replied, write_ack, write_request};
+use crate::transaction::{WriteAck, write_ack, write_request, write_result};
 use crate::transport::Transport;
 use crate::transport::attempt::Failure;
 use crate::transport::nodes::Node;
@@ -186,7 +186,7 @@ impl Future for PendingWrite {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         Pin::new(&mut self.reply).poll(context).map(|reply| match reply {
-            Ok(reply) => replied(reply?, write_ack),
+            Ok(reply) => write_result(reply?, write_ack),
             Err(_) => Err(ClientError::OutcomeUnknown(Box::new(ClientError::RuntimeStopped))),
         })
     }
@@ -202,7 +202,7 @@ impl Entry {
         let _ = self.reply.send(outcome);
     }
 
-    fn replied(self, reply: v1::WriteResponse) {
+    fn complete(self, reply: v1::WriteResponse) {
         let earlier_may_commit = self.progress.may_have_happened;
         self.finish(Ok(CallResponse { reply, earlier_may_commit }));
     }
@@ -219,7 +219,7 @@ impl PipelineState {
         let (reply, response) = oneshot::channel();
         let (progress, until) = (Box::new(progress), Instant::now());
         self.dispatch(Entry { body, progress, until, reply, when_dropped, _room: room });
-        PendingWrite { response }
+        PendingWrite { reply: response }
     }
 
     /// Sends a write to the next node to try, if there is time left.
@@ -282,7 +282,7 @@ impl PipelineState {
     }
 
     /// Whether a failed write to this vault counts against shared retry state. When a leader fails, all in-flight
-    /// writes fail at once and should count only once.
+    /// writes fail together and should count only once.
     fn charge(&self, vault: Option<VaultRef>) -> Charge {
         let Some(vault) = vault else { return Charge::Full };
         let now = Instant::now();
@@ -309,7 +309,7 @@ mod tests {
     async fn pending_write_reports_stopped_runtime() {
         let (reply, response) = oneshot::channel();
         drop(reply);
-        let error = PendingWrite { response }.await.unwrap_err();
+        let error = PendingWrite { reply: response }.await.unwrap_err();
         assert!(error.outcome_unknown());
         let text = "the outcome is unknown: the async runtime shut down before the write completed";
         assert_eq!(error.to_string(), text);

@@ -44,7 +44,7 @@ reasons! {
     NotLeader = "NOT_LEADER",
     /// The shard currently has no leader. The request had no effect.
     NoLeader = "NO_LEADER",
-    /// The node is partitioned from the shard's quorum or far behind it, so it serves no watch. Another node may.
+    /// The node is partitioned from the shard's quorum or far behind it, so it rejects watches. Try another node.
     NoQuorum = "NO_QUORUM",
     /// The vault has moved to another shard. The request had no effect.
     WrongShard = "WRONG_SHARD",

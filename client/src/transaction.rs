@@ -69,11 +69,11 @@ pub(crate) fn batch_request(
 }
 
 /// The result of a write, given its response and its earlier attempts.
-pub(crate) fn replied<R>(
-    replied: CallResponse<R>,
+pub(crate) fn write_result<R>(
+    response: CallResponse<R>,
     parse: fn(R) -> Result<WriteAck, ClientError>,
 ) -> Result<WriteAck, ClientError> {
-    let CallResponse { reply, earlier_may_commit } = replied;
+    let CallResponse { reply, earlier_may_commit } = response;
     parse(reply).map_err(|error| finalize(error, earlier_may_commit))
 }
 

@@ -108,7 +108,7 @@ impl Verifier {
                     None => Err(error),
                 }
             }
-            replied => replied,
+            result => result,
         }
     }
 
@@ -124,7 +124,7 @@ impl Verifier {
             match self.checked(transport, bundle, &voters, request).await {
                 // Voters may have changed since they were learned; they are fetched once more.
                 Err(error) if may_be_stale_voters(&error) => {}
-                replied => return Ok((replied?, voters)),
+                result => return Ok((result?, voters)),
             }
         }
         let voters = self.learn_trust(transport, vault, bundle).await?;

@@ -232,7 +232,7 @@ async fn audit_detects_fork_since_last_run() {
     }
     *scene.cluster.vault.lock() = other;
     let audit = scene.audit().await;
-    assert_eq!(findings(&audit), [(None, None, "refused")]);
+    assert_eq!(findings(&audit), [(None, None, "rejected")]);
     assert!(audit.findings()[0].kind.to_string().contains("FORK"));
     assert_eq!(audit.outcome(), AuditOutcome::Tampered);
 }

@@ -174,7 +174,7 @@ async fn ensure_namespace_retries_until_namespace_exists() {
     });
     assert_eq!(client.ensure_namespace("n").await.unwrap().0, 9);
     assert_eq!((node.namespaces.count(), node.namespaces_by_name.count()), (2, 2));
-    // A definite error is returned at once.
+    // A definite error is returned immediately.
     node.namespaces
         .reply(|_, _| Err(rejection(Code::InvalidArgument, "INVALID_ARGUMENT", &[], None)));
     let error = client.ensure_namespace("n").await.unwrap_err();

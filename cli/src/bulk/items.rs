@@ -162,7 +162,9 @@ mod tests {
         write_relationship(&mut line, FileFormat::Jsonl, &one).unwrap();
         let found = read_json(std::str::from_utf8(&line).unwrap()).unwrap();
         assert_eq!(found, Item::Relationship(one));
-        for (value, expires_at) in [(b"text".to_vec(), 0), (vec![0xff, 0], 9), (Vec::new(), 0)] {
+        for (value, expires_at) in
+            [(b"text".to_vec(), 0), (vec![0xff, 0], 9), (Vec::new(), u64::MAX)]
+        {
             let entity =
                 Entity { key: "k\n\"".to_owned(), value: value.clone(), expires_at, version: 3 };
             let mut line = Vec::new();

@@ -78,7 +78,7 @@ pub(crate) struct ScopeOptions {
     #[arg(long, short = 'n')]
     namespace: Option<String>,
     /// Limit the role to this vault of the namespace.
-    #[arg(long, short = 'v', requires = "namespace")]
+    #[arg(long, value_name = "ID", short = 'v', requires = "namespace")]
     vault: Option<u64>,
 }
 

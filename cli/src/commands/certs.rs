@@ -31,7 +31,7 @@ pub(crate) struct DevOptions {
     /// Output directory. It must not exist.
     directory: PathBuf,
     /// Additional DNS name or IP address for the node certificate; may be repeated. Loopback names are always included.
-    #[arg(long = "name")]
+    #[arg(long = "name", value_name = "NAME")]
     names: Vec<String>,
 }
 

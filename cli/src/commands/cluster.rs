@@ -11,7 +11,7 @@ use crate::status::SystemMembers;
 use crate::survey::{self, NodeStatusResult};
 use crate::{confirm, output, session};
 
-const MEMBER_COLUMNS: &[&str] = &["node", "address", "role", "leader"];
+const MEMBER_COLUMNS: &[&str] = &["node id", "address", "role", "leader"];
 
 commands! {
     ClusterCommand {
@@ -58,7 +58,7 @@ async fn info(_: &NoOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let client = session::connect(global).await?;
     let json = SystemMembers::of(&client.cluster_info().await?);
     let rows = json.members.iter().map(|member| {
-        let leader = if member.leader { "leads" } else { "" };
+        let leader = if member.leader { "yes" } else { "" };
         vec![
             member.node.to_string(),
             member.address.clone(),

@@ -12,7 +12,8 @@ use crate::output::{self, Format, bytes_text};
 use crate::status::{ClusterStatus, Node, Shard, exit_with};
 use crate::{stdio, time};
 
-const NODE_COLUMNS: &[&str] = &["node", "state", "leads", "replicas", "behind", "disk", "version"];
+const NODE_COLUMNS: &[&str] =
+    &["node", "state", "leaders", "replicas", "max lag", "disk", "version"];
 const SHARD_COLUMNS: &[&str] = &["shard", "leader", "voters", "problem"];
 /// Poll interval of `--wait-healthy`.
 const WAIT_INTERVAL: Duration = Duration::from_millis(500);
@@ -76,12 +77,13 @@ fn show(status: &ClusterStatus) {
             stdio::line(&[format!("node {} is not ready: {reason}", node.name)]);
         }
     }
+    status.waits.iter().for_each(|wait| stdio::line(&[wait.text()]));
 }
 
 fn node_row(node: &Node) -> Vec<String> {
     let unknown = || "?".to_owned();
-    let behind = node.condition.as_ref().and_then(|condition| condition.behind);
-    let behind = behind.map_or_else(unknown, |entries| entries.to_string());
+    let lag = node.condition.as_ref().and_then(|condition| condition.lag_entries);
+    let lag = lag.map_or_else(unknown, |entries| entries.to_string());
     let disk = node.disk.map_or_else(unknown, |disk| {
         let percent = u128::from(disk.used_bytes) * 100 / u128::from(disk.size_bytes);
         format!("{percent}% of {}", bytes_text(disk.size_bytes))
@@ -92,7 +94,7 @@ fn node_row(node: &Node) -> Vec<String> {
             (node.leaders.to_string(), node.shards.to_string(), process.version.clone())
         }
     };
-    vec![node.name.clone(), node.state_text(), leaders, shards, behind, disk, version]
+    vec![node.name.clone(), node.state_text(), leaders, shards, lag, disk, version]
 }
 
 /// Returns the shard's row if it has a problem.

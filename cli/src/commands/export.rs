@@ -46,10 +46,10 @@ pub(crate) struct ExportOptions {
     #[arg(long, value_enum)]
     format: Option<FileFormat>,
     /// Export at this block height instead of the latest.
-    #[arg(long)]
+    #[arg(long, value_name = "HEIGHT")]
     at_height: Option<u64>,
     /// Export only this kind of item.
-    #[arg(long, value_enum)]
+    #[arg(long, value_name = "KIND", value_enum)]
     only: Option<ItemKind>,
 }
 

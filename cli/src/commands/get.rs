@@ -23,7 +23,7 @@ pub(crate) struct GetOptions {
     #[command(flatten)]
     pub(crate) parts: RelationshipParts,
     /// Key of an entity to read; may be repeated.
-    #[arg(long = "key", short = 'k')]
+    #[arg(long = "key", value_name = "KEY", short = 'k')]
     keys: Vec<String>,
     /// Use a linearizable read, which reflects every previously acknowledged write.
     #[arg(long, conflicts_with = "at_height", help_heading = help::CONSISTENCY)]

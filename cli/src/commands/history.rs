@@ -38,7 +38,7 @@ pub(crate) struct HistoryOptions {
     #[arg(long, short = 'k', conflicts_with_all = ["resource", "relation", "subject"])]
     key: Option<String>,
     /// Maximum number of versions to show, newest first.
-    #[arg(long, default_value_t = 100)]
+    #[arg(long, value_name = "N", default_value_t = 100)]
     limit: usize,
     /// Block height to start at [default: the latest].
     #[arg(long, value_name = "HEIGHT", help_heading = help::CONSISTENCY)]

@@ -49,8 +49,8 @@ pub(crate) struct ImportOptions {
     skip_bad: bool,
     /// Number of items per transaction. Other vaults wait while a transaction is applied.
     #[arg(
-        long,
-        default_value_t = 500,
+        long, value_name = "N",
+        default_value_t = 250,
         value_parser = clap::value_parser!(u32).range(1..=CHUNK_ITEMS_MAX)
     )]
     chunk_items: u32,

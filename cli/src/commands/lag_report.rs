@@ -9,7 +9,7 @@ use crate::output::{self, Format};
 use crate::status::{ClusterStatus, Follower, Node, Replica, Shard, exit_with};
 use crate::stdio;
 
-const COLUMNS: &[&str] = &["shard", "leader", "member", "behind", "last contact", "activity"];
+const COLUMNS: &[&str] = &["shard", "leader", "node", "lag", "last contact", "activity"];
 
 #[derive(Args, Debug)]
 pub(crate) struct LagReportOptions {
@@ -24,7 +24,7 @@ struct Member {
     leader: Option<String>,
     node: String,
     /// Replication lag in log entries; `None` if unknown.
-    behind: Option<u64>,
+    lag_entries: Option<u64>,
     /// Seconds since the last contact with its leader, or with any node.
     last_contact_seconds: Option<u64>,
     activity: String,
@@ -40,7 +40,7 @@ struct Report<'a> {
 pub(crate) async fn run(options: &LagReportOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let (_, status) = ClusterStatus::query(global).await?;
     let mut members = members(&status);
-    members.retain(|member| member.behind.is_none_or(|entries| entries >= options.min));
+    members.retain(|member| member.lag_entries.is_none_or(|entries| entries >= options.min));
     if global.format() == Format::Table {
         stdio::line(&[&status.summary]);
     }
@@ -75,7 +75,7 @@ fn member(shard: &Shard, node: &Node, replicas: &[Replica]) -> Member {
         shard: shard.number,
         leader: shard.leader.clone(),
         node: node.name.clone(),
-        behind: progress.map(|follower| follower.lag_entries).or(estimate),
+        lag_entries: progress.map(|follower| follower.lag_entries).or(estimate),
         last_contact_seconds: if is_in_contact {
             Some(0)
         } else {
@@ -102,7 +102,7 @@ fn row(member: &Member) -> Vec<String> {
         member.shard.to_string(),
         member.leader.clone().unwrap_or_else(|| "-".to_owned()),
         member.node.clone(),
-        member.behind.map_or_else(|| "?".to_owned(), |entries| entries.to_string()),
+        member.lag_entries.map_or_else(|| "?".to_owned(), |entries| entries.to_string()),
         match member.last_contact_seconds {
             None => "?".to_owned(),
             Some(0) => "now".to_owned(),

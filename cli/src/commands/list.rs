@@ -21,7 +21,7 @@ use crate::time::Timestamp;
 use crate::verified::items::{Summary, View, show_item};
 use crate::{names, output, session, stdio, verified};
 
-const VAULT_COLUMNS: &[&str] = &["namespace", "number", "vault", "height"];
+const VAULT_COLUMNS: &[&str] = &["namespace", "namespace id", "vault", "height"];
 const PAGE_ITEMS: u32 = 1_000;
 
 #[derive(Args, Debug)]
@@ -30,7 +30,7 @@ pub(crate) struct ListArguments {
     #[arg(long, short = 'n', env = "LEDGER_NAMESPACE", help_heading = help::VAULT, global = true)]
     namespace: Option<String>,
     /// Vault ID. Vault 0 holds the namespace-level entities.
-    #[arg(long, short = 'v', env = "LEDGER_VAULT", help_heading = help::VAULT, global = true)]
+    #[arg(long, value_name = "ID", short = 'v', env = "LEDGER_VAULT", help_heading = help::VAULT, global = true)]
     vault: Option<u64>,
     #[command(subcommand)]
     what: Option<ListCommand>,
@@ -90,7 +90,7 @@ struct ListResourcesOptions {
 #[derive(Args, Debug, Default)]
 struct ListPages {
     /// Maximum number of items to show; 0 for all.
-    #[arg(long, default_value_t = 0)]
+    #[arg(long, value_name = "N", default_value_t = 0)]
     limit: usize,
     /// Block height to read at [default: the latest].
     #[arg(long, value_name = "HEIGHT", help_heading = help::CONSISTENCY)]

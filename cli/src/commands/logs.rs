@@ -21,7 +21,8 @@ const NOT_REPEATED: [&str; 6] = ["timestamp", "level", "message", "target", "spa
 
 #[derive(Args, Debug)]
 pub(crate) struct LogsOptions {
-    /// Show only lines newer than a duration, such as 10m, or an RFC 3339 time, such as 2026-03-01T12:00:00Z.
+    /// Show only lines newer than a duration, such as 10m, or a time: RFC 3339, such as 2026-03-01T12:00:00Z, or Unix
+    /// seconds.
     #[arg(long, value_name = "DURATION|TIME", default_value = "1h", value_parser = since)]
     since: Since,
     /// Show only the log of this node.
@@ -45,10 +46,10 @@ enum Since {
     Time(Timestamp),
 }
 
-/// Parses `--since`. A plain number is a duration in seconds.
+/// Parses `--since`. A plain number is a Unix time, so a duration needs a unit.
 fn since(text: &str) -> Result<Since, String> {
-    let since = time::duration(text).map(Since::Age);
-    since.or_else(|_| Timestamp::parse(text).map(Since::Time)).map_err(|_| {
+    let since = Timestamp::parse(text).map(Since::Time);
+    since.or_else(|_| time::duration(text).map(Since::Age)).map_err(|_| {
         "expected a duration such as 10m, or a time such as 2026-03-01T12:00:00Z".to_owned()
     })
 }
@@ -147,7 +148,8 @@ mod tests {
 
     #[test]
     fn since_accepts_duration_or_time() {
-        assert_eq!(since("90"), Ok(Since::Age(Duration::from_secs(90))));
+        assert_eq!(since("90s"), Ok(Since::Age(Duration::from_secs(90))));
+        assert_eq!(since("1772366400"), Ok(Since::Time(Timestamp::from_seconds(1_772_366_400))));
         assert_eq!(since("1970-01-01T00:01:30Z"), Ok(Since::Time(Timestamp::from_seconds(90))));
         assert!(since("yesterday").is_err());
     }

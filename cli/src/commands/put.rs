@@ -47,16 +47,16 @@ pub(crate) struct PutOptions {
     #[arg(long, short = 'k')]
     key: Option<String>,
     /// Entity value as text.
-    #[arg(long, requires = "key", conflicts_with_all = ["value_hex", "value_file"])]
+    #[arg(long, value_name = "TEXT", requires = "key", conflicts_with_all = ["value_hex", "value_file"])]
     value: Option<String>,
     /// Entity value in hexadecimal.
-    #[arg(long, requires = "key", conflicts_with = "value_file")]
+    #[arg(long, value_name = "HEX", requires = "key", conflicts_with = "value_file")]
     value_hex: Option<String>,
     /// Read the entity value from this file.
     #[arg(long, requires = "key", value_name = "FILE")]
     value_file: Option<PathBuf>,
     /// Time to live of the entity, such as 10m.
-    #[arg(long, requires = "key", value_parser = time::duration, conflicts_with = "expires_at")]
+    #[arg(long, value_name = "DURATION", requires = "key", value_parser = time::duration, conflicts_with = "expires_at")]
     ttl: Option<Duration>,
     /// Expiry time of the entity, as RFC 3339 (2026-03-01T12:00:00Z) or Unix seconds.
     #[arg(long, requires = "key", value_name = "TIME", value_parser = time::expiry)]
@@ -92,7 +92,7 @@ pub(crate) struct DeleteOptions {
     #[command(flatten)]
     parts: RelationshipParts,
     /// Key of an entity to delete; may be repeated.
-    #[arg(long = "key", short = 'k')]
+    #[arg(long = "key", value_name = "KEY", short = 'k')]
     keys: Vec<String>,
 }
 

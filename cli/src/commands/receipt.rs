@@ -19,7 +19,7 @@ pub(crate) struct ReceiptOptions {
     #[arg(long)]
     height: u64,
     /// Transaction ID, 32 hexadecimal digits.
-    #[arg(long, required_unless_present = "index", value_parser = names::transaction)]
+    #[arg(long, value_name = "ID", required_unless_present = "index", value_parser = names::transaction)]
     tx: Option<TxId>,
     /// Index of the transaction in the block, starting at 0.
     #[arg(long, conflicts_with = "tx")]

@@ -192,13 +192,13 @@ fn show(format: Format, shards: &[v1::RecoveredShard], is_done: bool) {
     if shards.is_empty() {
         return stdio::line(&["every shard has a quorum without these nodes"]);
     }
-    let output = match is_done {
+    let summary = match is_done {
         true => "these shards were recovered; writes stored only on the lost nodes are gone",
         false => {
             "these shards would be recovered; writes stored only on the lost nodes would be gone"
         }
     };
-    stdio::line(&[output]);
+    stdio::line(&[summary]);
     output::table(COLUMNS, shards.iter().map(row).collect());
 }
 
@@ -247,7 +247,7 @@ mod tests {
             reply.status.as_mut().unwrap().groups[0].last_index = last_index;
         }
         let shards = left(&ClusterStatus::of(&replies));
-        assert_eq!(shards.len(), 1, "shard 1 has a majority");
+        assert_eq!(shards.len(), 1, "shard 1 has a quorum");
         let cells = row(&shards[0]);
         assert_eq!(cells, ["0", "3", "node 1", "9", "?", "node 0 (7)"]);
         assert_eq!(cells.len(), COLUMNS.len());

@@ -70,10 +70,10 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     let (client, status) = ClusterStatus::query(global).await?;
     let vault = vault_lookup::resolve(&options.vault, &client, &status).await?;
-    let (requested, silent): (Vec<&Node>, Vec<&Node>) =
+    let (reachable, unreachable): (Vec<&Node>, Vec<&Node>) =
         status.select(options.node.as_deref())?.into_iter().partition(|node| node.is_reachable());
     let (mut outcomes, mut failures) = (Vec::new(), Vec::new());
-    for node in requested {
+    for node in reachable {
         match recover(&client, &node.address, vault, options).await {
             Ok(outcome) => outcomes.push((node.name.as_str(), outcome)),
             // Continue with the remaining nodes.
@@ -93,22 +93,23 @@ pub(crate) async fn run(
                 .iter()
                 .map(|(node, failure)| NodeFailure { node, error: failure.message() })
                 .collect(),
-            unreachable: silent.iter().map(|node| node.name.as_str()).collect(),
+            unreachable: unreachable.iter().map(|node| node.name.as_str()).collect(),
         }),
         Format::Table => {
-            let lines =
-                outcomes.iter().map(|(node, outcome)| format!("node {node}: {}", emit(outcome)));
+            let lines = outcomes
+                .iter()
+                .map(|(node, outcome)| format!("node {node}: {}", outcome_text(outcome)));
             lines.for_each(|line| stdio::line(&[line]));
             for (node, failure) in &failures {
                 stdio::line(&[format!("node {node}: {}; rerun this command", failure.message())]);
             }
-            for node in &silent {
+            for node in &unreachable {
                 let advice = "did not respond; rerun this command when the node is back";
                 stdio::line(&[format!("node {}: {advice}", node.name)]);
             }
         }
     }
-    let has_failed = !silent.is_empty()
+    let has_failed = !unreachable.is_empty()
         || !failures.is_empty()
         || outcomes.iter().any(|(_, outcome)| !outcome.reply.success);
     exit_with(if has_failed { Severity::Degraded } else { Severity::Fine })
@@ -140,7 +141,7 @@ async fn recover(
     }
 }
 
-fn emit(outcome: &Outcome) -> String {
+fn outcome_text(outcome: &Outcome) -> String {
     match (outcome.reply.health_status(), outcome.had_diverged) {
         (v1::VaultHealthProto::Healthy, true) => {
             "repaired; the replica matches the signed history".to_owned()
@@ -151,5 +152,5 @@ fn emit(outcome: &Outcome) -> String {
 
 fn node_report<'a>(node: &'a str, outcome: &Outcome) -> NodeReport<'a> {
     let state = names::of_wire(outcome.reply.health_status().as_str_name(), "VAULT_HEALTH_PROTO_");
-    NodeReport { node, state, had_diverged: outcome.had_diverged, message: emit(outcome) }
+    NodeReport { node, state, had_diverged: outcome.had_diverged, message: outcome_text(outcome) }
 }

@@ -16,7 +16,7 @@ pub(crate) struct RemoveExpiredOptions {
     #[arg(long, short = 'n', required_unless_present = "all", conflicts_with = "all")]
     namespace: Option<String>,
     /// Remove only from this vault of the namespace. Vault 0 holds the namespace-level entities.
-    #[arg(long, short = 'v', requires = "namespace", conflicts_with = "all")]
+    #[arg(long, value_name = "ID", short = 'v', requires = "namespace", conflicts_with = "all")]
     vault: Option<u64>,
     /// Remove from all vaults of all namespaces.
     #[arg(long)]

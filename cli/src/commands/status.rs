@@ -9,23 +9,32 @@ use crate::output::{self, Format, bytes_text};
 use crate::status::{ClusterStatus, Follower, Node, Process, Replica};
 use crate::stdio;
 
-const NODE_COLUMNS: &[&str] =
-    &["node", "name", "address", "state", "leads", "shards", "version", "level", "uptime"];
+const NODE_COLUMNS: &[&str] = &[
+    "node id",
+    "name",
+    "address",
+    "state",
+    "leaders",
+    "replicas",
+    "version",
+    "feature level",
+    "uptime",
+];
 const REPLICA_COLUMNS: &[&str] = &[
     "shard", "node", "role", "term", "leader", "commit", "applied", "first", "last", "log",
     "oldest", "voters", "vaults", "activity",
 ];
 const FOLLOWER_COLUMNS: &[&str] =
-    &["shard", "leader", "replica", "node", "matched", "lag", "active", "snapshot"];
+    &["shard", "leader", "replica id", "node", "matched", "lag", "active", "snapshot"];
 
 /// Points to the recovery procedure.
-const RECOVERY_HINT: &str = "see \"Every replica is damaged\" in docs/operations/vault-repair.md";
+const RECOVERY_HINT: &str = "see \"Every replica is corrupt\" in docs/operations/vault-repair.md";
 
 #[derive(Args, Debug)]
 pub(crate) struct StatusOptions {
     /// Also show every shard replica, and each leader's view of its followers.
-    #[arg(long)]
-    groups: bool,
+    #[arg(long, alias = "groups")]
+    shards: bool,
 }
 
 #[derive(Serialize)]
@@ -52,7 +61,7 @@ pub(crate) async fn run(options: &StatusOptions, global: &GlobalOptions) -> Resu
 
 fn show(report: &Report<'_>, options: &StatusOptions) {
     output::table(NODE_COLUMNS, report.nodes.iter().copied().map(node_row).collect());
-    if options.groups {
+    if options.shards {
         show_section(REPLICA_COLUMNS, report.replicas.iter().map(replica_row).collect());
         show_section(FOLLOWER_COLUMNS, report.replicas.iter().flat_map(follower_rows).collect());
     }
@@ -164,9 +173,9 @@ mod tests {
         let found = |down: &[u64]| {
             let mut responses = replies(3, down, &[&[1, 2, 3], &[1, 2, 3]]);
             for status in responses.iter_mut().filter_map(|one| one.status.as_mut().ok()) {
-                status.groups[1].corruption = "block 7".to_owned();
+                status.groups[1].damage = "block 7".to_owned();
             }
-            responses[0].status.as_mut().unwrap().groups[0].corruption = "block 9".to_owned();
+            responses[0].status.as_mut().unwrap().groups[0].damage = "block 9".to_owned();
             corrupt_shards(&ClusterStatus::of(&responses))
         };
         assert_eq!(found(&[]), [1]);
@@ -187,7 +196,7 @@ mod tests {
         responses[0].status.as_mut().unwrap().groups[0].members = vec![member];
         let replicas = ClusterStatus::of(&responses).replicas;
         let rows: Vec<Vec<String>> = replicas.iter().flat_map(follower_rows).collect();
-        assert_eq!(rows, [["0", "0", "1001", "#4", "90", "10", "yes", "up to 80"]]);
+        assert_eq!(rows, [["0", "0", "1001", "id:4", "90", "10", "yes", "up to 80"]]);
         assert_eq!(rows[0].len(), FOLLOWER_COLUMNS.len());
         assert_eq!(replica_row(&replicas[0]).len(), REPLICA_COLUMNS.len());
     }

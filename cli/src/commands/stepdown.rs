@@ -61,11 +61,11 @@ pub(crate) async fn run(options: &StepDownOptions, global: &GlobalOptions) -> Re
         left: Some(done.left),
         seconds,
     };
-    let output = match all {
+    let summary = match all {
         0 => format!("node {} leads none of the selected shards, nothing to move", node.name),
         _ => format!("moved {} of {} in {seconds:.1} s", done.moved, counted(all, "leader")),
     };
-    output::lines(global.format(), &[vec![output]], &json);
+    output::lines(global.format(), &[vec![summary]], &json);
     if done.left == 0 {
         return Ok(());
     }

@@ -53,7 +53,7 @@ pub(crate) struct CreateOptions {
     #[arg(long, short = 'n', env = "LEDGER_NAMESPACE")]
     namespace: String,
     /// Number of vaults to create.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     count: u32,
     /// Number of most recent blocks to keep readable [default: all]. The UpdateVault API can change it later.
     #[arg(long, value_name = "BLOCKS")]
@@ -160,7 +160,7 @@ pub(crate) struct DeleteOptions {
     #[arg(long, short = 'n', env = "LEDGER_NAMESPACE")]
     namespace: String,
     /// Vault ID. It must be given on the command line; the environment variable is ignored.
-    #[arg(long, short = 'v')]
+    #[arg(long, value_name = "ID", short = 'v')]
     vault: u64,
     #[command(flatten)]
     confirmation: YesOption,

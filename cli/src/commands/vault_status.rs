@@ -24,8 +24,8 @@ const RESPONSE_TIME: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "state", rename_all = "lowercase")]
 enum VaultState {
-    /// The replica serves the vault.
-    Serves {
+    /// The replica is readable and has not diverged.
+    Healthy {
         height: u64,
         #[serde(rename = "state_root")]
         root: String,
@@ -111,13 +111,13 @@ async fn query_replicas(
     status: &ClusterStatus,
     vault: VaultRef,
 ) -> Vec<(String, Result<v1::HealthCheckResponse, ClientError>)> {
-    let mut requesting = JoinSet::new();
+    let mut requests = JoinSet::new();
     for node in status.reachable_nodes() {
         let (client, name) = (client.with_deadline(RESPONSE_TIME), node.name.clone());
         let address = node.address.clone();
-        requesting.spawn(async move { (name, client.vault_health_of(&address, vault).await) });
+        requests.spawn(async move { (name, client.vault_health_of(&address, vault).await) });
     }
-    requesting.join_all().await
+    requests.join_all().await
 }
 
 fn replica(reply: &Result<v1::HealthCheckResponse, ClientError>) -> VaultState {
@@ -131,7 +131,7 @@ fn replica(reply: &Result<v1::HealthCheckResponse, ClientError>) -> VaultState {
     };
     match number("diverged_at_block") {
         Some(block) => VaultState::Diverged { block, height, root },
-        None => VaultState::Serves { height, root },
+        None => VaultState::Healthy { height, root },
     }
 }
 
@@ -153,12 +153,12 @@ fn assess(
     let named = |wanted: fn(&VaultState) -> bool| -> Vec<&str> {
         replicas.iter().filter(|(_, one)| wanted(one)).map(|(node, _)| *node).collect()
     };
-    let serving = named(|one| matches!(one, VaultState::Serves { .. }));
+    let healthy = named(|one| matches!(one, VaultState::Healthy { .. }));
     let unknown = named(|one| matches!(one, VaultState::Unknown { .. }));
-    let agree = match serving[..] {
-        [] => "no node serves it".to_owned(),
-        [node] => format!("node {node} serves"),
-        _ => format!("nodes {} are consistent and serving", joined(&serving, "and")),
+    let agree = match healthy[..] {
+        [] => "no replica is available".to_owned(),
+        [node] => format!("node {node} has the only available replica"),
+        _ => format!("nodes {} are consistent and available", joined(&healthy, "and")),
     };
     let diverged = replicas.iter().filter_map(|(node, one)| match one {
         VaultState::Diverged { block, .. } => Some(format!("node {node} since block {block}")),
@@ -179,13 +179,14 @@ fn assess(
             format!("DIFFERS between nodes {one} and {other} at the same block"),
         );
     }
+    let nodes = if unknown.len() == 1 { "node" } else { "nodes" };
     // An outage of other vaults does not affect this one.
     match (&unknown[..], shard.problem.as_ref().filter(|_| shard.outage.is_none())) {
         ([], None) => (Severity::Fine, format!("OK, {agree}")),
         ([], Some(problem)) => (Severity::Degraded, format!("DEGRADED: {problem}; {agree}")),
         _ => (
             Severity::Degraded,
-            format!("DEGRADED: unavailable on {}; {agree}", joined(&unknown, "and")),
+            format!("DEGRADED: unavailable on {nodes} {}; {agree}", joined(&unknown, "and")),
         ),
     }
 }
@@ -194,7 +195,7 @@ fn assess(
 fn contradiction<'a>(replicas: &[(&'a str, VaultState)]) -> Option<(&'a str, &'a str)> {
     let states = || {
         replicas.iter().filter_map(|(node, one)| match one {
-            VaultState::Serves { height, root } => Some((*node, *height, root)),
+            VaultState::Healthy { height, root } => Some((*node, *height, root)),
             _ => None,
         })
     };
@@ -206,8 +207,8 @@ fn contradiction<'a>(replicas: &[(&'a str, VaultState)]) -> Option<(&'a str, &'a
 
 fn row(node: &str, replica: &VaultState) -> Vec<String> {
     let (state, height, root) = match replica {
-        VaultState::Serves { height, root } => {
-            ("serves".to_owned(), height.to_string(), root.clone())
+        VaultState::Healthy { height, root } => {
+            ("healthy".to_owned(), height.to_string(), root.clone())
         }
         VaultState::Diverged { block, height, root } => {
             (format!("diverged since {block}"), height.to_string(), root.clone())
@@ -221,34 +222,35 @@ fn row(node: &str, replica: &VaultState) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn serves(height: u64, root: &str) -> VaultState {
-        VaultState::Serves { height, root: root.to_owned() }
+    fn healthy(height: u64, root: &str) -> VaultState {
+        VaultState::Healthy { height, root: root.to_owned() }
     }
 
-    fn assessed(has_majority: bool, replicas: &[(&str, VaultState)]) -> (u8, String) {
-        let problem = (!has_majority).then(|| "start node 3 or 4".to_owned());
-        let outage = (!has_majority).then_some(Outage::Shard);
+    fn assessed(has_quorum: bool, replicas: &[(&str, VaultState)]) -> (u8, String) {
+        let problem = (!has_quorum).then(|| "start node 3 or 4".to_owned());
+        let outage = (!has_quorum).then_some(Outage::Shard);
         let shard = ShardCondition { problem, outage, ..ShardCondition::default() };
         let (severity, sentence) = assess(&shard, replicas, None);
         (severity as u8, sentence)
     }
 
     #[test]
-    fn summary_names_diverged_and_serving_nodes() {
-        let (a, b) = (("0", serves(9, "aa")), ("1", serves(8, "bb")));
+    fn summary_names_diverged_and_healthy_nodes() {
+        let (a, b) = (("0", healthy(9, "aa")), ("1", healthy(8, "bb")));
         let diverged = VaultState::Diverged { block: 7, height: 9, root: "cc".to_owned() };
         let lost = VaultState::Unknown { error: "unreachable 35 s".to_owned() };
         let third = |replica: &VaultState| [a.clone(), b.clone(), ("2", replica.clone())];
-        let fine = "OK, nodes 0, 1 and 2 are consistent and serving";
-        assert_eq!(assessed(true, &third(&serves(9, "aa"))), (0, fine.to_owned()));
-        let bad = "DIVERGED on node 2 since block 7; nodes 0 and 1 are consistent and serving";
+        let fine = "OK, nodes 0, 1 and 2 are consistent and available";
+        assert_eq!(assessed(true, &third(&healthy(9, "aa"))), (0, fine.to_owned()));
+        let bad = "DIVERGED on node 2 since block 7; nodes 0 and 1 are consistent and available";
         assert_eq!(assessed(true, &third(&diverged)), (10, bad.to_owned()));
-        let down = "DEGRADED: unavailable on 2; nodes 0 and 1 are consistent and serving";
+        let down = "DEGRADED: unavailable on node 2; nodes 0 and 1 are consistent and available";
         assert_eq!(assessed(true, &third(&lost)), (10, down.to_owned()));
         let differs = "DIFFERS between nodes 0 and 2 at the same block";
-        assert_eq!(assessed(true, &third(&serves(9, "ff"))), (10, differs.to_owned()));
-        let no_majority = "WRITES UNAVAILABLE: start node 3 or 4; node 0 serves";
-        assert_eq!(assessed(false, &[a.clone(), ("3", lost)]), (11, no_majority.to_owned()));
+        assert_eq!(assessed(true, &third(&healthy(9, "ff"))), (10, differs.to_owned()));
+        let no_quorum =
+            "WRITES UNAVAILABLE: start node 3 or 4; node 0 has the only available replica";
+        assert_eq!(assessed(false, &[a.clone(), ("3", lost)]), (11, no_quorum.to_owned()));
         assert_eq!(row(a.0, &a.1).len(), COLUMNS.len());
     }
 }

@@ -21,7 +21,7 @@ pub(crate) struct WatchOptions {
     #[arg(long, value_name = "HEIGHT")]
     from: Option<u64>,
     /// Stop after this many blocks, or changed keys with --changes.
-    #[arg(long)]
+    #[arg(long, value_name = "N")]
     count: Option<u64>,
     /// Show changed keys instead of blocks. With several filters, a key must match at least one.
     #[arg(long)]

@@ -62,19 +62,19 @@ pub(crate) enum Work {
 }))]
 pub(crate) struct WorkloadOptions {
     /// Operation to benchmark.
-    #[arg(long, value_enum, default_value = "write")]
+    #[arg(long, value_name = "OPERATION", value_enum, default_value = "write")]
     op: Work,
     /// Number of concurrent clients, each with one request in flight.
-    #[arg(long, default_value_t = 64)]
+    #[arg(long, value_name = "N", default_value_t = 64)]
     clients: usize,
     /// Number of connections per node, shared by the clients.
-    #[arg(long, default_value_t = 2)]
+    #[arg(long, value_name = "N", default_value_t = 2)]
     connections: usize,
     /// Duration of the measurement.
     #[arg(long, default_value = "10s", value_parser = time::duration)]
     duration: Duration,
     /// Warm-up time before the measurement.
-    #[arg(long, default_value = "1s", value_parser = time::duration)]
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = time::duration)]
     warmup: Duration,
     /// Comma-separated vaults to use instead of --namespace, as namespace/vault.
     #[arg(long, value_delimiter = ',', value_parser = names::vault)]
@@ -84,28 +84,28 @@ pub(crate) struct WorkloadOptions {
     namespace: String,
     /// Number of vaults to use in the namespace; missing ones are created. With more vaults than clients, each client
     /// cycles through several.
-    #[arg(long, default_value_t = 16)]
+    #[arg(long, value_name = "N", default_value_t = 16)]
     vault_count: usize,
     /// Size of a value in bytes.
-    #[arg(long, default_value_t = 256)]
+    #[arg(long, value_name = "BYTES", default_value_t = 256)]
     value_bytes: usize,
     /// Operations per transaction with --op batch and relationship.
-    #[arg(long, default_value_t = 100)]
+    #[arg(long, value_name = "N", default_value_t = 100)]
     batch: usize,
     /// Number of distinct keys per vault. Read workloads write them first.
-    #[arg(long, default_value_t = 10_000)]
+    #[arg(long, value_name = "N", default_value_t = 10_000)]
     keys: u64,
     /// Maximum total requests per second [default: no limit].
-    #[arg(long)]
+    #[arg(long, value_name = "N")]
     rate: Option<u32>,
     /// Number of worker threads.
-    #[arg(long, default_value_t = 1)]
+    #[arg(long, value_name = "N", default_value_t = 1)]
     pub(crate) threads: usize,
     /// Send writes over one shared stream per node instead of as unary requests.
     #[arg(long)]
     stream: bool,
     /// Number of writes that each client keeps in flight on the stream.
-    #[arg(long, default_value_t = 1, requires = "stream")]
+    #[arg(long, value_name = "N", default_value_t = 1, requires = "stream")]
     in_flight: usize,
 }
 

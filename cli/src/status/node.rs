@@ -48,7 +48,7 @@ pub(crate) struct NodeCondition {
     state: String,
     error: Option<String>,
     /// Largest replication lag of its replicas, in log entries.
-    pub(crate) behind: Option<u64>,
+    pub(crate) lag_entries: Option<u64>,
 }
 
 /// Process status that a responding node reports about itself.
@@ -100,7 +100,7 @@ impl Node {
                 reachable: summary.is_some(),
                 state: summary.map_or_else(|| UNREACHABLE.to_owned(), node_state),
                 error: error.map(ToString::to_string),
-                behind: node.behind,
+                lag_entries: node.behind,
             }),
             process: summary.map(Process::of),
             membership: None,
@@ -122,7 +122,7 @@ impl Node {
             zone: node.zone.clone(),
             shards: node.replicas.into(),
             leaders: node.leaders.into(),
-            last_contact_ms: node.last_contact_ms,
+            last_contact_ms: node.silent_ms,
             disk: Disk::new(size_bytes, node.disk_free_bytes),
             condition: None,
             process: None,

@@ -78,7 +78,7 @@ pub(super) fn all(responses: &[NodeStatusResult], nodes: &[Node]) -> Vec<Replica
 /// Returns the name of a node, or its ID (as in `#4`) if the name is unknown.
 fn node_name(nodes: &[Node], id: u64) -> String {
     let node = nodes.iter().find(|node| node.id == id);
-    node.map_or_else(|| format!("#{id}"), |node| node.name.clone())
+    node.map_or_else(|| format!("id:{id}"), |node| node.name.clone())
 }
 
 impl Replica {
@@ -110,13 +110,13 @@ impl Replica {
             voters: node_names(&replica.voters),
             learners: node_names(&replica.learners),
             vaults: replica.vaults_count,
-            hibernated: replica.is_hibernated,
+            hibernated: replica.is_asleep,
             snapshot: match replica.snapshot_phase() {
                 v1::SnapshotPhase::Fetching => Some("fetching"),
                 v1::SnapshotPhase::Installing => Some("installing"),
                 v1::SnapshotPhase::None | v1::SnapshotPhase::Unspecified => None,
             },
-            corruption: Some(replica.corruption.clone()).filter(|text| !text.is_empty()),
+            corruption: Some(replica.damage.clone()).filter(|text| !text.is_empty()),
             configuration: Configuration::of(replica.configuration.clone().unwrap_or_default()),
             followers: followers.collect(),
         }
@@ -167,9 +167,9 @@ mod tests {
         };
         let mut wire = v1::GroupStatus::default();
         assert_eq!(text(&wire), "-");
-        wire.is_hibernated = true;
+        wire.is_asleep = true;
         assert_eq!(text(&wire), "hibernated");
-        wire.is_hibernated = false;
+        wire.is_asleep = false;
         wire.set_snapshot_phase(v1::SnapshotPhase::Installing);
         wire.configuration = Some(v1::Configuration {
             voters: vec![2, 3, 1001],

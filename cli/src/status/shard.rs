@@ -69,7 +69,7 @@ impl Shard {
             voters: shard.voters.clone(),
             vaults: shard.vaults,
             condition: Some(ShardCondition {
-                has_quorum: shard.has_majority,
+                has_quorum: shard.has_quorum,
                 accepts_writes: shard.outage.is_none(),
                 problem: shard.problem.clone(),
                 outage: shard.outage,

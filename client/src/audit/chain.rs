@@ -112,7 +112,7 @@ impl ReplicaReader<'_> {
         loop {
             let error = match self.call_once(method, request).await {
                 Err(error @ (ClientError::Unreachable { .. } | ClientError::Server(_))) => error,
-                replied => return replied,
+                result => return result,
             };
             if !is_transient(&error) || !pauses.wait().await {
                 return Err(error);

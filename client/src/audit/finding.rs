@@ -65,7 +65,7 @@ impl AuditFindingKind {
     pub fn name(&self) -> &'static str {
         match self {
             AuditFindingKind::Chain(kind) => kind.name(),
-            AuditFindingKind::Rejected(_) => "refused",
+            AuditFindingKind::Rejected(_) => "rejected",
             AuditFindingKind::Malformed(_) => "malformed",
             AuditFindingKind::ReadableFields(_) => "readable_fields",
             AuditFindingKind::OtherBlock { .. } => "other_block",

@@ -81,7 +81,7 @@ pub(super) async fn compare(
     end.map(|_| ())
 }
 
-/// Compares the replica's signed checkpoint, if it serves one. Most replicas do not, which is not a finding.
+/// Compares the replica's signed checkpoint, if it has one. Most replicas do not, which is not a finding.
 async fn compare_note(
     reader: &ReplicaReader<'_>,
     truth: ReferenceState<'_>,

@@ -61,7 +61,7 @@ pub struct Import {
     height: u64,
     next: u64,
     /// Chunks not yet known to be durable, in order.
-    unanswered: VecDeque<v1::ImportChunk>,
+    unacknowledged: VecDeque<v1::ImportChunk>,
     bytes: usize,
 }
 
@@ -89,7 +89,7 @@ impl Client {
             durable: 0,
             height: 0,
             next: 1,
-            unanswered: VecDeque::new(),
+            unacknowledged: VecDeque::new(),
             bytes: 0,
         };
         let mut progress = import.begin();
@@ -122,8 +122,8 @@ impl Import {
     /// Fails if a chunk is invalid or no chunk becomes durable before the client's deadline. An error ends the import;
     /// a new one with the same name resumes after [`Import::durable`].
     pub async fn send(&mut self, chunk: ImportChunk) -> Result<u64, ClientError> {
-        while !self.unanswered.is_empty()
-            && (self.bytes >= BYTES_MAX || self.unanswered.len() >= STREAM_WRITES_MAX)
+        while !self.unacknowledged.is_empty()
+            && (self.bytes >= BYTES_MAX || self.unacknowledged.len() >= STREAM_WRITES_MAX)
         {
             self.advance().await?;
         }
@@ -134,13 +134,13 @@ impl Import {
         if let Some(stream) = &self.stream {
             stream.send(Part::Chunk(chunk.clone()));
         }
-        self.unanswered.push_back(chunk);
+        self.unacknowledged.push_back(chunk);
         Ok(number)
     }
 
     /// Waits until every chunk that was sent is durable.
     pub async fn finish(&mut self) -> Result<(), ClientError> {
-        while !self.unanswered.is_empty() {
+        while !self.unacknowledged.is_empty() {
             self.advance().await?;
         }
         Ok(())
@@ -189,7 +189,7 @@ impl Import {
     async fn reopen(&mut self, progress: &mut Progress) -> Result<(), ClientError> {
         let open = self.transport.attempts(progress, |node, _| self.open(node)).await?;
         self.take(open.durable)?;
-        for chunk in &self.unanswered {
+        for chunk in &self.unacknowledged {
             open.send(Part::Chunk(chunk.clone()));
         }
         self.stream = Some(open);
@@ -222,7 +222,7 @@ impl Import {
             return Err(ClientError::Malformed("durable_chunk"));
         }
         self.durable = durable;
-        while let Some(chunk) = self.unanswered.pop_front_if(|chunk| chunk.number <= durable) {
+        while let Some(chunk) = self.unacknowledged.pop_front_if(|chunk| chunk.number <= durable) {
             self.bytes -= chunk.encoded_len();
         }
         Ok(())

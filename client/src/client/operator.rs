@@ -77,8 +77,8 @@ impl Client {
     ) -> Result<(), ClientError> {
         let node_ids = lost.iter().map(|node| node.0).collect();
         let request = v1::RecoverDirectoryRequest { cluster_id: cluster_id.to_owned(), node_ids };
-        let replied = self.transport.call_node(method::RECOVER_DIRECTORY, address, &request);
-        replied.await.map(|_| ())
+        let call = self.transport.call_node(method::RECOVER_DIRECTORY, address, &request);
+        call.await.map(|_| ())
     }
 
     /// The shards as the leader of `_system` sees them.

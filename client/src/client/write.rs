@@ -7,7 +7,9 @@ use ledger_types::{Operation, VaultRef};
 use super::Client;
 use crate::error::ClientError;
 use crate::pipeline::{PipelineOptions, WritePipeline};
-use crate::transaction::{WriteAck, batch_ack, batch_request, replied, write_ack, write_request};
+use crate::transaction::{
+    WriteAck, batch_ack, batch_request, write_ack, write_request, write_result,
+};
 use crate::transport::progress::CallKind;
 
 impl Client {
@@ -32,7 +34,7 @@ impl Client {
             return outcome;
         }
         let kind = CallKind::of(method::WRITE, Some(vault));
-        replied(self.transport.call_encoded(method::WRITE, kind, body).await?, write_ack)
+        write_result(self.transport.call_encoded(method::WRITE, kind, body).await?, write_ack)
     }
 
     /// Applies several lists of operations, one after the other, as one transaction.
@@ -43,7 +45,7 @@ impl Client {
     ) -> Result<WriteAck, ClientError> {
         let body = batch_request(self.client_id(), vault, parts)?;
         let kind = CallKind::of(method::BATCH_WRITE, Some(vault));
-        replied(self.transport.call_encoded(method::BATCH_WRITE, kind, body).await?, batch_ack)
+        write_result(self.transport.call_encoded(method::BATCH_WRITE, kind, body).await?, batch_ack)
     }
 
     /// Creates a write pipeline. Each write has this client's deadline, including retries, measured from when it enters

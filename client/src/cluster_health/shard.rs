@@ -21,7 +21,7 @@ pub struct ShardHealth {
     /// Number of vaults that the shard owns.
     pub vaults: u64,
     /// True if a quorum of the shard's voters is running.
-    pub has_majority: bool,
+    pub has_quorum: bool,
     /// True if the shard would still have a healthy quorum after losing any one voter.
     pub has_spare: bool,
     /// The problem or its remedy. A voter that is merely unreachable is reported with its node instead.
@@ -56,19 +56,20 @@ impl Replica<'_> {
     }
 
     fn is_corrupt(&self) -> bool {
-        !self.status.corruption.is_empty()
+        !self.status.damage.is_empty()
     }
 }
 
 type Condition = fn(&Replica<'_>) -> bool;
 
 /// Why a running replica is not a full, current copy, with the text that precedes the names of the nodes.
-const REPLICA_FAULTS: [(Condition, &str); 5] = [
+const REPLICA_FAULTS: [(Condition, &str); 6] = [
+    (|one| !one.node.store_corruption.is_empty(), "the store is corrupt and awaits replacement on"),
     (|one| one.is_corrupt(), "replica is corrupt and being rebuilt on"),
     (|one| one.status.diverged_vaults > 0, "vaults are in quarantine on"),
     (|one| one.is_disk_full(), "the disk is full on"),
     (|one| one.status.is_leaderless, "no contact with the leader on"),
-    (|one| one.status.is_lagging, "the replica lags behind on"),
+    (|one| one.status.is_lagging, "the replica is lagging on"),
 ];
 
 /// All status responses about one shard.
@@ -79,7 +80,7 @@ pub(super) struct ShardView<'a> {
     /// Node names by node ID.
     names: &'a BTreeMap<u64, &'a str>,
     /// IDs of the nodes that responded.
-    replied: BTreeSet<u64>,
+    responders: BTreeSet<u64>,
 }
 
 impl<'a> ShardView<'a> {
@@ -94,8 +95,13 @@ impl<'a> ShardView<'a> {
             let node = reply.node.as_ref()?;
             Some((node.node_id, Replica { node, status }))
         });
-        let replied = statuses.iter().filter_map(|reply| Some(reply.node.as_ref()?.node_id));
-        ShardView { placement, replicas: replicas.collect(), names, replied: replied.collect() }
+        let responders = statuses.iter().filter_map(|reply| Some(reply.node.as_ref()?.node_id));
+        ShardView {
+            placement,
+            replicas: replicas.collect(),
+            names,
+            responders: responders.collect(),
+        }
     }
 
     pub(super) fn health(&self) -> ShardHealth {
@@ -114,7 +120,7 @@ impl<'a> ShardView<'a> {
             leader: self.leader().map(|leader| self.name(leader.node.node_id)),
             voters: voters.into_iter().collect(),
             vaults: self.placement.vaults_count,
-            has_majority: self.has_quorum(|_| true),
+            has_quorum: self.has_quorum(|_| true),
             has_spare: self.voter_sets().all(|set| self.count(set, is_healthy) > quorum(set)),
             problem,
             outage,
@@ -157,7 +163,7 @@ impl<'a> ShardView<'a> {
         } else if self.replicas.values().all(is_draining) {
             format!("shutting down on {}", self.nodes_with(is_draining))
         } else if is_unconfirmed {
-            format!("no quorum responds to {}", self.nodes_with(|_| true))
+            format!("no quorum is reachable from {}", self.nodes_with(|_| true))
         } else if self.placement.is_recovering {
             "its vaults are unavailable until the quorum recovery ends".to_owned()
         } else {
@@ -184,7 +190,7 @@ impl<'a> ShardView<'a> {
             .find(|(has, _)| self.count(self.current_voters(), *has) > 0)
             .map(|(has, text)| format!("{text} {}", self.nodes_with(*has)));
         let is_electing =
-            self.leader().is_none() && self.replicas.values().any(|one| !one.status.is_hibernated);
+            self.leader().is_none() && self.replicas.values().any(|one| !one.status.is_asleep);
         self.all_corrupt()
             .or(fault)
             .or_else(|| self.under_replication())
@@ -200,7 +206,7 @@ impl<'a> ShardView<'a> {
     fn under_replication(&self) -> Option<String> {
         let voters = self.current_voters();
         let is_unreachable =
-            |node: &u64| self.names.contains_key(node) && !self.replied.contains(node);
+            |node: &u64| self.names.contains_key(node) && !self.responders.contains(node);
         let missing = voters.iter().filter(|node| !self.replicas.contains_key(node));
         let missing: Vec<u64> = missing.filter(|node| !is_unreachable(node)).copied().collect();
         if !missing.is_empty() {
@@ -255,7 +261,7 @@ impl<'a> ShardView<'a> {
     }
 
     fn name(&self, node: u64) -> String {
-        self.names.get(&node).map_or_else(|| format!("#{node}"), |name| (*name).to_owned())
+        self.names.get(&node).map_or_else(|| format!("id:{node}"), |name| (*name).to_owned())
     }
 }
 

@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ledger_proto::v1::write_stream_response::Result as Reply;
+use ledger_proto::v1::write_stream_response::Result as StreamResult;
 use ledger_proto::{method, v1};
 use ledger_types::ShardId;
 use parking_lot::Mutex;
@@ -200,7 +200,7 @@ impl Drop for LinkGuard {
     }
 }
 
-/// Opens a stream whenever a write waits, and serves it until it ends.
+/// Opens a stream whenever a write waits, and drives it until it ends.
 async fn serve(guard: LinkGuard, shared: Arc<PipelineState>, node: Arc<Node>) {
     let link = &guard.0;
     while link.has_work().await {
@@ -249,7 +249,7 @@ impl StreamError {
     }
 }
 
-/// Serves one stream from its opening to its end.
+/// Opens one stream and drives it until it ends.
 async fn one_stream(
     link: &Arc<Link>,
     shared: &Arc<PipelineState>,
@@ -272,7 +272,7 @@ async fn one_stream(
             }
         }
     };
-    shared.transport.nodes().replied(node);
+    shared.transport.nodes().record_response(node);
     let mut last_used = Instant::now();
     loop {
         tokio::select! {
@@ -308,8 +308,8 @@ fn handle_response(
         shared.transport.leaders().learn(route, shard, message.leader_address.as_deref());
     }
     match message.result {
-        Some(Reply::Reply(reply)) => entry.replied(reply),
-        Some(Reply::Rejection(rejection)) => {
+        Some(StreamResult::Answer(reply)) => entry.complete(reply),
+        Some(StreamResult::Refusal(rejection)) => {
             shared.failed(entry, node, Failure::rejected(ServerError::from_rejection(rejection)));
         }
         None => {

@@ -73,9 +73,9 @@ function nodeCard(node) {
     element(
       "dl",
       { class: "facts" },
-      fact("leaders", known(node.leads)),
+      fact("leaders", known(node.leaders)),
       fact("replicas", known(node.replicas)),
-      fact("entries behind", node.behind === null ? "?" : numbers.format(node.behind)),
+      fact("lag (entries)", node.lag_entries === null ? "?" : numbers.format(node.lag_entries)),
     ),
   );
   const { disk_size_bytes: total, disk_free_bytes: free } = node;
@@ -96,7 +96,7 @@ function replicas(nodes, leader) {
 }
 
 function shardCard(shard) {
-  const state = !shard.takes_writes ? "bad" : shard.problem ? "warn" : "good";
+  const state = !shard.accepts_writes ? "bad" : shard.problem ? "warn" : "good";
   const card = element(
     "li",
     { "data-state": state },

@@ -36,7 +36,7 @@ pub(super) struct Report {
     replicas: Vec<Replica>,
     recoveries: Vec<RecoveryBlock>,
     findings: Vec<Finding>,
-    blockers: Vec<Blocker>,
+    blockers: Vec<BlockerReport>,
 }
 
 #[derive(Serialize)]
@@ -107,7 +107,7 @@ pub(super) struct Finding {
 
 /// An error that prevented a check.
 #[derive(Serialize)]
-pub(super) struct Blocker {
+pub(super) struct BlockerReport {
     node: Option<String>,
     message: String,
 }
@@ -151,7 +151,7 @@ impl Report {
             replicas: audit.replicas().iter().map(Replica::of).collect(),
             recoveries: recoveries.collect(),
             findings: audit.findings().iter().map(Finding::of).collect(),
-            blockers: audit.blockers().iter().map(Blocker::of).collect(),
+            blockers: audit.blockers().iter().map(BlockerReport::of).collect(),
         }
     }
 }
@@ -203,9 +203,9 @@ impl Finding {
     }
 }
 
-impl Blocker {
-    pub(super) fn of(blocker: &Blocker) -> Blocker {
-        Blocker { node: blocker.node.clone(), message: blocker.message.clone() }
+impl BlockerReport {
+    pub(super) fn of(blocker: &Blocker) -> BlockerReport {
+        BlockerReport { node: blocker.node.clone(), message: blocker.message.clone() }
     }
 }
 

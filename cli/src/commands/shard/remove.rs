@@ -15,7 +15,7 @@ pub(crate) struct RemoveOptions {
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     shard: u32,
     /// Shard that receives the vaults. Not required if the shard is empty.
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u32).range(1..))]
     into: Option<u32>,
     #[command(flatten)]
     pause: PauseOptions,

@@ -15,7 +15,7 @@ pub(crate) struct SplitOptions {
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     shard: u32,
     /// Number of shards after the split.
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(2..=64))]
+    #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u32).range(2..=64))]
     into: u32,
     /// Show how many vaults would move, without moving them.
     #[arg(long)]

@@ -20,7 +20,7 @@ pub(crate) struct MoveOptions {
     vaults: Vec<VaultName>,
     /// Target shard. If it is on other nodes, the vaults are copied in the background; specify their current shard to
     /// cancel that move.
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u32).range(1..))]
     shard: u32,
     /// Show whether the move is possible, its steps and the expected write pause, without moving anything.
     #[arg(long, conflicts_with = "wait")]
@@ -51,8 +51,8 @@ pub(crate) async fn run(options: &MoveOptions, global: &GlobalOptions) -> Result
     if options.wait {
         moved = mover.follow(&vaults, wanted, moved).await?;
     }
-    let VaultMove { shard, owner_epoch, duration_ms, reason, steps } = &moved;
-    let text = match reason {
+    let VaultMove { shard, owner_epoch, duration_ms, blocker, steps } = &moved;
+    let text = match blocker {
         _ if !steps.is_empty() && options.dry_run => {
             format!("would move to {wanted}, with two pauses of about {duration_ms} ms:")
         }
@@ -74,12 +74,12 @@ pub(crate) async fn run(options: &MoveOptions, global: &GlobalOptions) -> Result
         shard: shard.0,
         owner_epoch: *owner_epoch,
         duration_ms: *duration_ms,
-        blocker: reason.as_deref(),
+        blocker: blocker.as_deref(),
         steps,
         dry_run: options.dry_run,
     };
     output::lines(global.format(), &lines, &json);
-    match reason {
+    match blocker {
         Some(_) if steps.is_empty() => Err(Failure::failed("failed to move the vaults")),
         _ => Ok(()),
     }

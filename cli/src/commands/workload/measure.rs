@@ -235,8 +235,8 @@ fn kind(error: &ClientError) -> String {
         ClientError::Unreachable { .. } => "unreachable",
         ClientError::DeadlineExceeded { .. } => "deadline exceeded",
         ClientError::Rejected(_) => "rejected",
-        ClientError::Verification(_) => "verification refused",
-        ClientError::Malformed(_) => "malformed or missing answer",
+        ClientError::Verification(_) => "verification failed",
+        ClientError::Malformed(_) => "malformed or missing response",
         _ => "other",
     };
     name.to_owned()
