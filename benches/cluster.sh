@@ -10,7 +10,7 @@ work="$root" port=7300
 declare -A pids=()
 export LEDGER_STATE_DIR="$root/client" RUST_LOG="${RUST_LOG:-info}"
 # Initial members, nodes that clients connect to, settings of all nodes, and vaults that the workload uses.
-founders=3 members=3 extra=() vaults=16
+initial_members=3 members=3 extra=() vaults=16
 # A command that starts each node, with its arguments.
 launcher=()
 # Timeout for a node to become ready. One with thousands of shards takes a while.
@@ -35,7 +35,7 @@ cli() { LEDGER_TRUST_ON_FIRST_USE=true "$binaries/ledger-cli" --addresses "$(add
 start() { # node number
     ${launcher[@]+"${launcher[@]}"} env LEDGER_NODE_ID="node-$1" LEDGER_LISTEN_ADDR="127.0.0.1:$((port + $1))" \
         LEDGER_HTTP_ADDR="127.0.0.1:$((port + 50 + $1))" LEDGER_DATA_DIR="$work/node-$1" \
-        LEDGER_PEERS="$(addresses "$founders")" BOOTSTRAP_EXPECT="$founders" ${extra[@]+"${extra[@]}"} \
+        LEDGER_PEERS="$(addresses "$initial_members")" BOOTSTRAP_EXPECT="$initial_members" ${extra[@]+"${extra[@]}"} \
         "$binaries/ledger" serve >>"$work/node-$1.log" 2>&1 &
     pids[$1]=$!
 }
@@ -52,7 +52,7 @@ ready() { # node: waits until it is ready
         sleep 0.02
     done
 }
-start_all() { local n; for ((n = 1; n <= founders; n++)); do start "$n"; done; for ((n = 1; n <= founders; n++)); do ready "$n"; done; }
+start_all() { local n; for ((n = 1; n <= initial_members; n++)); do start "$n"; done; for ((n = 1; n <= initial_members; n++)); do ready "$n"; done; }
 seconds_since() { awk -v a="$1" -v b="$(date +%s.%N)" 'BEGIN { printf "%.1f", b - a }'; }
 
 resident_mib() { awk '/VmRSS/ { printf "%d", $2 / 1024 }' "/proc/${pids[$1]}/status"; }

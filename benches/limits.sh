@@ -23,7 +23,7 @@ run() { cli workload run --duration "${seconds}s" "$@"; }
 
 large() {
     local keys="$1" vault begin
-    founders=1 members=1 extra=(LEDGER_NAMESPACE_OPERATIONS_PER_SECOND=unlimited)
+    initial_members=1 members=1 extra=(LEDGER_NAMESPACE_OPERATIONS_PER_SECOND=unlimited)
     create_cgroups
     start_with_memory 1 2048
     ready 1

@@ -100,7 +100,7 @@ log() {
 
 groups() {
     local count="${1:-2000}" begin
-    founders=1 members=1 extra=(LEDGER_SHARDS="$count")
+    initial_members=1 members=1 extra=(LEDGER_SHARDS="$count")
     start_all
     until [ "$(cli status -o json | jq .nodes[0].shards)" -gt "$count" ]; do sleep 1; done
     echo "new: resident $(resident_mib 1) MiB, idle at $(idle_percent 1) % of a processor"

@@ -11,7 +11,7 @@
 source "$(dirname "$0")/cluster.sh"
 source "$(dirname "$0")/cgroups.sh"
 
-# Timeout for a change to finish everywhere. A shard has a cooldown of ten minutes between two moves.
+# Timeout for a change to finish everywhere. Moves for write load wait ten minutes after a shard's last change.
 even_max_s=2700
 # Timeout for a shard split, which may have to wait for a replica move.
 split_max_s=600
@@ -129,7 +129,7 @@ nodes() {
 
 fixed() { # nodes, shards, percent
     local n
-    founders="$1" members="$1" extra=(LEDGER_SHARDS="$2") vaults=64 work_of_clients=(--clients 512 --keys 1000)
+    initial_members="$1" members="$1" extra=(LEDGER_SHARDS="$2") vaults=64 work_of_clients=(--clients 512 --keys 1000)
     create_cgroups
     start_all
     load --op batch --keys 1000 --clients 16 --duration 5s >/dev/null

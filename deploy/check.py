@@ -17,7 +17,7 @@ OLDEST = "1.27"
 NEWEST = kubernetes_validate.latest_version()
 PAGE = pathlib.Path(__file__).parent.parent / "docs/operations/deployment.md"
 ENVIRONMENTS = {"base", "dev", "staging", "production"}
-# The storage class that the operators' page asks for.
+# The storage class that the operations guide requires.
 STORAGE_CLASSES = {"production": "ledger-storage"}
 # The registry that the platform requires for these environments.
 REGISTRY = "ghcr.io/inferadb/"

@@ -93,7 +93,11 @@ fn with_settings(command: Command) -> Command {
     let flags = SETTINGS.iter().map(|setting| {
         let Setting { env, default, doc, .. } = setting;
         let help = format!("{doc} [env: {env}] [default: {default}]");
-        Arg::new(setting.flag).long(setting.flag).value_name("VALUE").global(true).help(help)
+        Arg::new(setting.flag)
+            .long(setting.flag)
+            .value_name(setting.value_name)
+            .global(true)
+            .help(help)
     });
     command.arg(file).args(flags)
 }

@@ -25,7 +25,7 @@ pub const KEPT_PER_VAULT: usize = 3;
 
 /// Why a snapshot failed. Nothing of it is left on the disk.
 #[derive(Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum VaultSnapshotError {
     /// The vault cannot be read locally.
     #[error(transparent)]

@@ -100,7 +100,7 @@ def main(address):
         assert again.success.tx_id == first.success.tx_id, "a repeated write gets the first answer"
         print(f"read: colour is {vault.read('colour').decode()}")
 
-        # A condition that does not hold is no error of the call. It is an answer, with what is there.
+        # A failed condition is not a gRPC error: the response reports it, with the current value.
         refused = vault.write(set_entity("colour", b"blue", not_exists=True))
         assert refused.error.code == write.WRITE_ERROR_CODE_KEY_EXISTS, refused
         print(f"refused: {refused.error.key} has version {refused.error.current_version}")

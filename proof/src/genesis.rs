@@ -2,8 +2,8 @@
 //!
 //! The encoding is canonical, because the initial members compare genesis records byte by byte.
 //!
-//! Version 1: `version u8 ‖ cluster id 16 ‖ founded_at_ns u64 ‖ domain (u16 len) ‖ founder count u8 ‖
-//! founders`, initial_members strictly ascending by name, each `name (u16 len) ‖ store id 16 ‖ public key 32 ‖ address (u16
+//! Version 1: `version u8 ‖ cluster id 16 ‖ bootstrapped_at_ns u64 ‖ domain (u16 len) ‖ member count u8 ‖ members`. The
+//! members are sorted by name, without duplicates. Each is `name (u16 len) ‖ store id 16 ‖ public key 32 ‖ address (u16
 //! len) ‖ zone (u16 len)`. Integers are big-endian.
 
 use ledger_types::limits::NAME_BYTES_MAX;
@@ -39,14 +39,14 @@ pub struct InitialMember {
 impl InitialMember {
     /// Checks the fields against the rules for metadata entities.
     pub fn check(&self) -> Result<(), DecodeError> {
-        name("founder name", &self.name)?;
+        name("initial member name", &self.name)?;
         if !is_address(&self.address) {
             return Err(DecodeError::invalid(
-                "founder address",
+                "initial member address",
                 "is not a host and port of at most 256 bytes",
             ));
         }
-        if self.zone.is_empty() { Ok(()) } else { name("founder zone", &self.zone) }
+        if self.zone.is_empty() { Ok(()) } else { name("initial member zone", &self.zone) }
     }
 }
 
@@ -128,7 +128,9 @@ impl GenesisPromise {
         out.raw(&self.cluster.0);
         out.u64(self.bootstrapped_at_ns);
         out.bytes_u16(self.domain.as_bytes());
-        out.u8(u8::try_from(self.initial_members.len()).expect("checked: at most FOUNDERS_MAX"));
+        out.u8(
+            u8::try_from(self.initial_members.len()).expect("checked: at most INITIAL_MEMBERS_MAX")
+        );
         for initial_member in &self.initial_members {
             out.bytes_u16(initial_member.name.as_bytes());
             out.raw(&initial_member.store.0);
@@ -144,17 +146,17 @@ impl GenesisPromise {
     pub fn decode(bytes: &[u8]) -> Result<GenesisPromise, DecodeError> {
         let mut reader = Reader::versioned(bytes, VERSION, "genesis version")?;
         let cluster = ClusterId(reader.array("cluster id")?);
-        let bootstrapped_at_ns = reader.u64("founding time")?;
+        let bootstrapped_at_ns = reader.u64("bootstrap time")?;
         let domain = reader.text_u16("cluster domain", NAME_BYTES_MAX)?.to_owned();
-        let count = usize::from(reader.u8("founder count")?);
+        let count = usize::from(reader.u8("initial member count")?);
         let limits = (INITIAL_MEMBERS_MAX, INITIAL_MEMBER_BYTES_MIN);
-        let initial_members = reader.list("founder count", count, limits, |reader| {
+        let initial_members = reader.list("initial member count", count, limits, |reader| {
             Ok(InitialMember {
-                name: reader.text_u16("founder name", NAME_BYTES_MAX)?.to_owned(),
-                store: StoreId(reader.array("founder store")?),
-                public_key: reader.array("founder key")?,
-                address: reader.text_u16("founder address", ADDRESS_BYTES_MAX)?.to_owned(),
-                zone: reader.text_u16("founder zone", NAME_BYTES_MAX)?.to_owned(),
+                name: reader.text_u16("initial member name", NAME_BYTES_MAX)?.to_owned(),
+                store: StoreId(reader.array("initial member store")?),
+                public_key: reader.array("initial member key")?,
+                address: reader.text_u16("initial member address", ADDRESS_BYTES_MAX)?.to_owned(),
+                zone: reader.text_u16("initial member zone", NAME_BYTES_MAX)?.to_owned(),
             })
         })?;
         reader.finish()?;
@@ -163,7 +165,7 @@ impl GenesisPromise {
 
     fn check(&self) -> Result<(), DecodeError> {
         name("cluster domain", &self.domain)?;
-        let field = "founder count";
+        let field = "initial member count";
         if self.initial_members.is_empty() {
             return Err(DecodeError::invalid(field, "is zero"));
         }
@@ -175,14 +177,17 @@ impl GenesisPromise {
             initial_member.check()?;
         }
         if !self.initial_members.is_sorted_by(|low, high| low.name < high.name) {
-            return Err(DecodeError::invalid("founders", "are not strictly ascending by name"));
+            return Err(DecodeError::invalid(
+                "initial members",
+                "are not strictly ascending by name",
+            ));
         }
         for (place, initial_member) in self.initial_members.iter().enumerate() {
             let shares = |other: &InitialMember| {
                 other.store == initial_member.store || other.public_key == initial_member.public_key
             };
             if self.initial_members[..place].iter().any(shares) {
-                return Err(DecodeError::invalid("founders", "share a store or a key"));
+                return Err(DecodeError::invalid("initial members", "share a store or a key"));
             }
         }
         Ok(())
@@ -307,7 +312,7 @@ mod tests {
         };
         let largest = make(7).expect("valid");
         assert_eq!(GenesisPromise::decode(&largest.encode()), Ok(largest));
-        let field = "founder count";
+        let field = "initial member count";
         assert_eq!(make(8), Err(DecodeError::TooLong { field, len: 8, max: INITIAL_MEMBERS_MAX }));
     }
 }

@@ -1,4 +1,4 @@
-//! The query that a proof answers.
+//! The query whose result a proof authenticates.
 //!
 //! A result is meaningless without its query: any empty list has a valid proof, so only the query identifies whose
 //! access it denies. A [`Query`] holds the inputs of the verification, and its text is decoded from those bytes. A

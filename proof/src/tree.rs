@@ -240,8 +240,8 @@ impl StateTree {
     }
 
     /// Prefetches the loaded parts of the paths to these keys into the CPU caches, and changes nothing. All lookups
-    /// advance in lockstep, one step at a time, so that the memory of many branches is fetched at once; sequentially,
-    /// waiting for it takes most of the time of a change in a large tree.
+    /// advance in lockstep, one step at a time, so that the memory of many branches is fetched in parallel;
+    /// sequentially, waiting for it takes most of the time of a change in a large tree.
     fn fetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
         let mut ways: Vec<(&[u8], NodeId)> = keys.map(|key| (key, self.root)).collect();
         if ways.len() < 2 {
@@ -483,7 +483,8 @@ impl StateTree {
         self.path.last().map_or(0, |step| self.branches[step.branch].bit + 1)
     }
 
-    /// Prefetches the keys of the leaves and packed buckets among these nodes, all at once, before they are needed one by one.
+    /// Prefetches the keys of the leaves and packed buckets among these nodes, in one batch, to overlap the cache
+    /// misses.
     fn fetch_keys(&self, nodes: impl Iterator<Item = NodeId>) {
         let bytes = nodes.map(|node| match node.view() {
             Node::Leaf(index) => self.leaves[index].last().copied().unwrap_or(0),

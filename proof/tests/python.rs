@@ -83,7 +83,7 @@ fn python_verifier_detects_modified_vector() {
 
 #[test]
 #[ignore = "make test-all"]
-fn its_own_tests_pass() {
+fn python_unit_tests_pass() {
     let Some(python) = verifier_python("Python verifier") else { return };
     let arguments = ["-m", "unittest", "discover", "-s", "tests", "-t", "."];
     let output = run(&python, &arguments.map(OsStr::new));

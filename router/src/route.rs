@@ -67,7 +67,7 @@ pub enum Route {
 
 /// Why a request cannot be routed.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum RouteError {
     #[error("namespace {namespace} does not exist")]
     UnknownNamespace { namespace: NamespaceId },

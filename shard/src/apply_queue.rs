@@ -3,7 +3,7 @@
 //! All shards of a node share one apply thread. The queue serves them round-robin with a byte quantum, shortest backlog
 //! first, so that a shard with a long backlog delays the others by one quantum per round.
 //!
-//! Entries that nobody waits for, which is most of what a follower applies, are deferred while the thread is busy. A
+//! Entries without a waiting client, which is most of what a follower applies, are deferred while the thread is busy. A
 //! larger batch writes each vault, shard and client row once instead of once per entry. Blocks follow from entries, not
 //! from batches, so replicas stay identical. "Busy" is a leaky bucket of apply time: an idle node defers nothing.
 //!

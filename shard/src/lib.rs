@@ -15,6 +15,7 @@ mod corruption;
 mod destruction;
 mod disk_space_tracker;
 mod driver;
+mod elections;
 mod fair_queue;
 mod handle;
 mod ingress;
@@ -27,7 +28,6 @@ mod scrub;
 mod snapshots;
 mod store;
 mod threads;
-mod vault_blocks;
 
 /// A fail point at which a test can crash the process. Expands to nothing without the `failpoints` feature.
 macro_rules! crash_point {
@@ -38,8 +38,8 @@ macro_rules! crash_point {
 }
 use crash_point;
 
-/// A fail point at which a test can pause or crash the process. The log line tells the test that the point was reached.
-/// Expands to nothing without the `failpoints` feature.
+/// A fail point at which a test can pause or crash the process. The log line signals to the test that the point was
+/// reached. Expands to nothing without the `failpoints` feature.
 macro_rules! fail_point {
     ($name:literal) => {
         #[cfg(feature = "failpoints")]
@@ -59,8 +59,7 @@ pub use callbacks::{
     ReadCompletion, RowsCompletion, SnapshotFetcher,
 };
 pub use clock::{Clock, PeerClocks, SystemClock, wall_clock_ns};
-pub use corruption::is_transient_error;
-pub use driver::{Driver, DriverConfig, DriverError, DriverMode, DriverParts};
+pub use driver::{Driver, DriverConfig, DriverError, DriverParts};
 pub use handle::ShardHandle;
 pub use ingress::IN_FLIGHT_BYTES_MAX;
 pub use metrics::{Counter, Metrics, MetricsReading, SYNC_BUCKETS};
@@ -68,7 +67,7 @@ pub use reads::{StateReader, StoreView};
 pub use snapshots::{SnapshotError, SnapshotStore, Staging, VerifyError};
 pub use store::{
     DiskSpace, FORMAT_VERSION, JoinError, NodeKeySeed, OpenError, Reserve, Store, StoreConfig,
-    StoreError,
+    StoreError, StoreErrorKind,
 };
 pub use threads::lower_thread_priority;
 
@@ -96,7 +95,7 @@ pub use ledger_shard_core::effects::{
     ConfState, FetchSnapshot, Lane, MemberChange, MemberProgress, Now, OutMessage, RaftMessage,
     Rejection, Replica, ReplicaBoot, ReplicaStatus, Role, SnapshotPhase,
 };
-pub use ledger_shard_core::entry::{Command, ELASTIC_LEVEL, FEATURE_LEVEL, FEATURE_LEVEL_MIN};
+pub use ledger_shard_core::entry::{Command, FEATURE_LEVEL, FEATURE_LEVEL_MIN};
 pub use ledger_shard_core::integrity;
 pub use ledger_shard_core::leadership_transfers::LeadershipTransfers;
 pub use ledger_shard_core::lease::{LEASE_MS, LeaseRead};

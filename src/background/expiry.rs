@@ -196,7 +196,7 @@ pub enum StopReason {
     /// The shard did not accept a batch, or its outcome is unknown.
     Rejected(Rejection),
     /// The shard applied the batch, but did not commit it to this vault.
-    Rejected(CommandResult),
+    NotCommitted(CommandResult),
 }
 
 /// Removes expired entities from the vaults that this node leads.
@@ -401,7 +401,7 @@ impl Expiry {
                 self.removed.fetch_add(removed, Ordering::Relaxed);
                 Ok(removed)
             }
-            Ok(result) => Err(StopReason::Rejected(result)),
+            Ok(result) => Err(StopReason::NotCommitted(result)),
             Err(rejection) => Err(StopReason::Rejected(rejection)),
         }
     }

@@ -10,7 +10,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::{info, warn};
 
 /// Handles SIGTERM and SIGINT from the start of the process, so that an early signal is not lost. SIGHUP is ignored:
-/// log rotation and configuration tools send it to all nodes at once, which would stop the whole cluster.
+/// log rotation and configuration tools send it to all nodes simultaneously, which would stop the whole cluster.
 pub struct StopSignals {
     kinds: Option<(Signal, Signal)>,
     hangup: Option<Signal>,

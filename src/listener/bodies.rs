@@ -115,7 +115,7 @@ impl RequestBody {
             },
             Arrival::Each { message: time, .. } | Arrival::Whole(time) => (time, Failure::Deadline),
         };
-        // Most bodies arrive at once and need no timer.
+        // Most bodies arrive in one frame and need no timer.
         let timer = self.timeout_timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(time)));
         ready!(timer.as_mut().poll(context));
         self.held.rejections().late.inc();

@@ -75,7 +75,7 @@ pub fn decide_promise(
         BootstrapState::Promised(_) => {
             return rejected(
                 RejectionReason::OtherPromise,
-                "this node has promised another genesis",
+                "this node has accepted another bootstrap proposal",
             );
         }
         BootstrapState::Alone => {}
@@ -87,10 +87,13 @@ pub fn decide_promise(
             .any(|initial_member| initial_member.store == store && initial_member.name == me.name)
     };
     if !is_named(me.store) {
-        return rejected(RejectionReason::UnknownStore, "the genesis does not include this node");
+        return rejected(
+            RejectionReason::UnknownStore,
+            "the bootstrap proposal does not include this node",
+        );
     }
     if promise.proposer().store == me.store {
-        let detail = "this node proposed that genesis and has withdrawn it";
+        let detail = "this node has withdrawn that bootstrap proposal";
         return rejected(RejectionReason::OtherPromise, detail);
     }
     if promise.initial_members().len() != expect {
@@ -117,8 +120,9 @@ pub fn decide_adopt(
             rejected(RejectionReason::AlreadyBootstrapped, "this node belongs to another cluster")
         }
         BootstrapState::Promised(held) if held == promise => Ok(PromiseWrite::Genesis),
-        BootstrapState::Promised(_) | BootstrapState::Alone => {
-            rejected(RejectionReason::OtherPromise, "this node has not promised that genesis")
-        }
+        BootstrapState::Promised(_) | BootstrapState::Alone => rejected(
+            RejectionReason::OtherPromise,
+            "this node has not accepted that bootstrap proposal",
+        ),
     }
 }

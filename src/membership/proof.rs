@@ -45,6 +45,10 @@ pub enum Purpose {
     Adopt = 6,
     /// A node rejects another node.
     Reject = 7,
+    /// A node with a corrupt store requests a quorum report.
+    CheckQuorums = 8,
+    /// A node responds with a quorum report.
+    QuorumReport = 9,
 }
 
 /// The bytes that a proof covers: `purpose u8 ‖ receiver's store 16 ‖ fields`, each field after its length in four
@@ -101,7 +105,7 @@ impl Statement {
 
 /// Why a file with join secrets cannot be used.
 #[derive(Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum SecretError {
     #[error("failed to read the join secret from {path}")]
     Unreadable { path: PathBuf, source: std::io::Error },
@@ -139,11 +143,11 @@ impl JoinSecret {
         is_good.then_some(JoinSecret { lines })
     }
 
-    fn mac(&self, statement: &Statement) -> Vec<u8> {
+    pub(crate) fn mac(&self, statement: &Statement) -> Vec<u8> {
         mac(&self.lines[0], &statement.0).finalize().into_bytes().to_vec()
     }
 
-    fn accepts(&self, statement: &Statement, shown: &[u8]) -> bool {
+    pub(crate) fn accepts(&self, statement: &Statement, shown: &[u8]) -> bool {
         self.lines.iter().any(|line| mac(line, &statement.0).verify_slice(shown).is_ok())
     }
 }

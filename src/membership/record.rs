@@ -283,7 +283,7 @@ impl NodeRows for Store {
 
 /// Why a node's membership state could not be read or changed.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum StateError {
     /// The database failed. The node must stop.
     #[error(transparent)]

@@ -8,7 +8,7 @@ pub fn read_peers(set: &MetricSet, peers: &PeerMetricsReading) {
     read_traffic(set, peers);
     set.read_gauge(
         "ledger_peer_rejecting_voters",
-        "Voters of the metadata shard that reject this node. The node leaves the cluster once they are a majority.",
+        "Voters of the metadata shard that reject this node. The node leaves the cluster once they form a quorum.",
         peers.rejecting_voters as f64,
     );
     set.read_counter(

@@ -12,7 +12,7 @@ const SUCCESSOR_PAUSE: Duration = Duration::from_millis(200);
 /// How often the progress of the transfers is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Asks another voter to take over each shard that this node leads. Each `attempt` picks another one, since one may be
+/// Starts a leadership transfer for each shard that this node leads. Each `attempt` picks another one, since one may be
 /// down.
 pub fn transfer_leadership(shards: &ShardHandle, attempt: usize) {
     transfer_some(shards, attempt, |_| true);
@@ -46,7 +46,7 @@ fn led_shards(shards: &ShardHandle, wanted: impl Fn(ShardId) -> bool) -> Vec<Sha
     led.map(|one| one.shard).filter(|shard| wanted(*shard)).collect()
 }
 
-/// Asks another voter to take over each wanted shard that this node leads; returns the number of these shards.
+/// Starts a leadership transfer for each wanted shard that this node leads; returns the number of these shards.
 fn transfer_some(shards: &ShardHandle, attempt: usize, wanted: impl Fn(ShardId) -> bool) -> usize {
     let led = led_shards(shards, wanted);
     led.iter().for_each(|shard| shards.give_up_lead(*shard, attempt));

@@ -49,7 +49,7 @@ impl LogHead {
 
 /// Why a log head is not signed.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum SignError {
     #[error("a longer log of {signed} blocks was already signed")]
     Outdated { signed: u64 },

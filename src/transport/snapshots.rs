@@ -54,7 +54,8 @@ impl From<&NodeIdentity> for Requester {
 }
 
 /// A point at which a test can pause or kill a real process; compiles to nothing without the `failpoints` feature. A
-/// log line tells the test that the process has reached it. It may block its thread, so use it only in blocking code.
+/// log line signals to the test that the process has reached it. It may block its thread, so use it only in blocking
+/// code.
 macro_rules! fail_point {
     ($name:literal) => {
         #[cfg(feature = "failpoints")]

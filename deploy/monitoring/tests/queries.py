@@ -90,7 +90,7 @@ class Prometheus:
             except (OSError, ValueError):
                 pass
             time.sleep(0.5)
-        sys.exit(f"Prometheus has no answer to {query}:\n{self.log.read_text()}")
+        sys.exit(f"Prometheus returned no result for {query}:\n{self.log.read_text()}")
 
 
 def selectors(query):
@@ -175,7 +175,7 @@ def main():
             prometheus.process.wait()
     if found:
         sys.exit("\n".join(found))
-    print(f"{count} queries have an answer")
+    print(f"{count} queries returned a result")
 
 
 if __name__ == "__main__":

@@ -3,9 +3,9 @@
 //!
 //! The command succeeds at most once.
 //!
-//! Fields: `cluster id 16 ‖ founded_at_ns u64 ‖ feature level u32 ‖ replication factor u8 ‖ data shards u32 ‖ domain
-//! (u16 len) ‖ founder count u8 ‖ founders` with the fields of `RegisterNode`, strictly ascending by name; then, unless
-//! the threshold is a majority of the voters, `0x02 ‖ number of voters u16`.
+//! Fields: `cluster id 16 ‖ bootstrapped_at_ns u64 ‖ feature level u32 ‖ replication factor u8 ‖ data shards u32 ‖
+//! domain (u16 len) ‖ member count u8 ‖ members` with the fields of `RegisterNode`, strictly ascending by name; then,
+//! unless the threshold is a majority of the voters, `0x02 ‖ number of voters u16`.
 
 use std::collections::BTreeSet;
 
@@ -109,7 +109,7 @@ impl MetadataCommand for BootstrapCluster {
 
     fn read(reader: &mut Reader<'_>) -> Result<BootstrapCluster, DecodeError> {
         let cluster = ClusterId(reader.array("cluster id")?);
-        let bootstrapped_at_ns = reader.u64("founded_at_ns")?;
+        let bootstrapped_at_ns = reader.u64("bootstrapped_at_ns")?;
         let feature_level = reader.u32("feature level")?;
         let replication_factor = reader.u8("replication factor")?;
         let data_shards = reader.u32("data shards")?;

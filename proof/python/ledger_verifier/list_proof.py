@@ -30,7 +30,7 @@ from .state_tree import (
 )
 from .wire import DIGEST_BYTES, Reader, Refused, refused_as, whole
 
-# Leaves of one answer: ten thousand, and the one that a further page repeats.
+# Maximum leaves per response: 10,000, plus the one that the next page repeats.
 LEAVES_MAX = 10_001
 FORM_EMPTY, FORM_WHOLE, FORM_PAGE = 1, 2, 3
 # From the root down, each a bit and the digest of one side of the branch on that bit.

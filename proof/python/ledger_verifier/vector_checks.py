@@ -37,7 +37,7 @@ from .verified_read import (
     verify_receipt,
 )
 
-# A vector, or what a check says about it.
+# A vector, or the result of checking it.
 Json = Any
 
 
@@ -264,7 +264,7 @@ def _receipt(vector: Json) -> Json:
     return {"index": receipt.index, "tx_count": receipt.block.header.tx_count}
 
 
-# Damage that every decoder meets.
+# Mutations that apply to every decoder.
 _DECODING = {
     ": cut short": {"Truncated"},
     ": nothing": {"Truncated"},
@@ -272,7 +272,7 @@ _DECODING = {
     ": another version": {"UnknownValue"},
     ": another magic": {"Invalid"},
 }
-# A damaged list is of one answer or of several, as the end of its name tells.
+# The suffix of a corrupted list vector's name indicates whether it has one page or several.
 _PAGES = r", \d pages"
 _LIST_REASONS = {
     "the first item is left out": {"NotTheFirst"},

@@ -138,7 +138,7 @@ class Decoders(unittest.TestCase):
         cases = [
             (transaction([]), ""),
             (transaction([delete + b"\x03"], client=b""), ""),
-            # That an outcome fits its operation is for whoever replays, but for a recovery's.
+            # Replay checks that an outcome matches its operation; the decoder does so only for a recovery.
             (transaction([delete + b"\x05"]), ""),
             (transaction([delete + b"\x07"]), "UnknownValue"),
             (transaction([delete + b"\x00"]), "UnknownValue"),

@@ -99,7 +99,7 @@ class Ed25519(unittest.TestCase):
         self.assertFalse(ed25519.verifies(self.public_key, self.MESSAGE, longer))
 
     def test_a_nonce_point_of_small_order_is_refused(self) -> None:
-        # The equation holds for it: only the check of the order says no.
+        # It satisfies the verification equation; only the order check rejects it.
         neutral = self.signed(NEUTRAL, 0)
         self.assertFalse(ed25519.verifies(self.public_key, self.MESSAGE, neutral))
 

@@ -59,7 +59,7 @@ class Harness(unittest.TestCase):
     def test_the_vectors_as_they_are_agree(self) -> None:
         self.assertEqual(self.run_command(), (0, ""))
 
-    def test_another_answer_is_noticed_in_every_file(self) -> None:
+    def test_wrong_result_is_detected_in_every_file(self) -> None:
         def flip(vectors: list[Any]) -> None:
             vector = next(v for v in vectors if v["expect"] not in ("refused", "holds", []))
             vector["expect"] = other_answer(vector["expect"])
@@ -84,7 +84,7 @@ class Harness(unittest.TestCase):
                 continue
             self.assertEqual(self.with_change(file, accept)[0], 1, file)
 
-    def test_a_refusal_for_another_reason_is_noticed(self) -> None:
+    def test_wrong_rejection_reason_is_detected(self) -> None:
         def rename(vectors: list[Any]) -> None:
             vector = next(v for v in vectors if v["name"].startswith("a hash too many"))
             vector["name"] = vector["name"].replace("many", "few")

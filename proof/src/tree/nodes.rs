@@ -229,7 +229,7 @@ impl Branches {
         self.hashes[index].0[side] = hash;
     }
 
-    /// Prefetches the hashes of these branches all at once, before they are needed one by one.
+    /// Prefetches the hashes of these branches in one batch, to overlap the cache misses.
     pub(super) fn fetch_hashes(&self, branches: &[u32]) {
         let bytes = branches.iter().map(|&index| self.hashes[index].0[0].0[0]);
         std::hint::black_box(bytes.fold(0, u8::wrapping_add));

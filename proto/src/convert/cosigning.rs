@@ -102,7 +102,7 @@ mod tests {
         for (field, corruption) in corruptions {
             let mut corrupt = wire.clone();
             corruption(&mut corrupt);
-            assert_eq!(CosignInput::try_from(corrupt).expect_err("refused").field(), field);
+            assert_eq!(CosignInput::try_from(corrupt).expect_err("invalid").field(), field);
         }
     }
 
@@ -111,7 +111,7 @@ mod tests {
         let wire = |len| internal::Cosigned { time: 9, signature: vec![7; len] };
         assert_eq!(cosigned(&wire(64)), Ok((9, [7; 64])));
         for len in [0, 63, 65] {
-            assert_eq!(cosigned(&wire(len)).expect_err("refused").field(), "signature");
+            assert_eq!(cosigned(&wire(len)).expect_err("invalid").field(), "signature");
         }
     }
 }

@@ -43,7 +43,7 @@ pub fn lane(wire: i32) -> Result<internal::Lane, ConvertError> {
 }
 
 /// The checksum of a metadata delta: CRC-32 over the revision as 64 bits, a byte each for full and complete, and each
-/// entry's key and value after their lengths as 64 bits, then a byte that says whether it is deleted.
+/// entry's key and value after their lengths as 64 bits, then a deletion flag byte.
 pub fn delta_checksum(delta: &internal::DirectoryDelta) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&delta.revision.to_be_bytes());

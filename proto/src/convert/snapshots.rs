@@ -193,7 +193,7 @@ mod tests {
         for (field, corruption) in corruptions {
             let mut corrupt = wire.clone();
             corruption(&mut corrupt);
-            let error = FetchInput::try_from(corrupt).expect_err("refused");
+            let error = FetchInput::try_from(corrupt).expect_err("invalid");
             assert_eq!(error.field(), field);
         }
     }
@@ -214,7 +214,7 @@ mod tests {
         for (field, corruption) in corruptions {
             let mut corrupt = wire.clone();
             corruption(&mut corrupt);
-            assert_eq!(Fragment::try_from(corrupt).expect_err("refused").field(), field);
+            assert_eq!(Fragment::try_from(corrupt).expect_err("invalid").field(), field);
         }
     }
 }

@@ -43,7 +43,7 @@ pub struct Delta {
 
 /// Why a metadata update was not applied.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum DirectoryError {
     #[error(
         "metadata revision gap: the cache is at revision {have}, but the delta starts after {base}"

@@ -26,7 +26,7 @@ pub use corruption::{
 
 /// Why a shard cannot start.
 #[derive(Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum ShardRowsError {
     /// The shard's rows are inconsistent.
     #[error("shard {shard}: {detail}")]

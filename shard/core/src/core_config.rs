@@ -35,7 +35,7 @@ pub struct CoreConfig {
     pub max_inflight_messages: usize,
     /// Bytes of a shard's uncommitted entries above which proposals are rejected.
     pub max_uncommitted_bytes: u64,
-    /// Maximum bytes of committed entries passed to apply at once. The shard responds to no request until all of them
+    /// Maximum bytes of committed entries passed to apply per batch. The shard responds to no request until all of them
     /// are applied, and an uncached key may cost a hundred microseconds.
     pub max_committed_bytes_per_ready: u64,
     /// Bytes of commands batched into one entry; a larger single command gets its own entry.

@@ -544,7 +544,7 @@ pub struct Effects {
     /// Leases that changed or ended. Readers must see them before any message leaves: it may announce a commit index,
     /// transfer leadership or grant a vote.
     pub leases: Vec<(ShardId, Option<Lease>)>,
-    /// Messages that may be sent at once (a leader's; Raft thesis 10.2.1) or whose Ready is durable (invariant I1).
+    /// Messages that may be sent immediately (a leader's; Raft thesis 10.2.1) or whose Ready is durable (invariant I1).
     pub messages: Vec<OutMessage>,
     /// Rows for the step's write batch.
     pub persist: Vec<Persist>,

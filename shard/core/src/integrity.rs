@@ -93,7 +93,7 @@ pub struct Report {
 
 /// Why a check produced no report.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum CheckError {
     /// The vault's row cannot be read.
     #[error(transparent)]

@@ -3,7 +3,7 @@
 //! A step does no I/O and reads no clock, so production and the simulator run the same code.
 //!
 //! Only awake replicas tick, so the cost of a step does not depend on the number of quiesced ones. A request or message
-//! wakes its replica at once. When a node fails or returns, the replicas that rely on it are woken a few per tick.
+//! wakes its replica immediately. When a node fails or returns, the replicas that rely on it are woken a few per tick.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;

@@ -6,7 +6,7 @@ use thiserror::Error;
 
 /// Why a message from another node is rejected.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum MessageFault {
     /// The replica named as its sender lives on another node, or follows a different leader in that term.
     #[error("sender does not match the claimed replica or leader")]

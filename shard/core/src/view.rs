@@ -12,7 +12,7 @@ pub use crate::rows::{Family, VAULT_FAMILIES};
 
 /// Why a read fails.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum QueryError {
     #[error("unknown vault")]
     UnknownVault,
@@ -147,7 +147,7 @@ pub(crate) struct CorruptRows {
 impl StateView for CorruptRows {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, ReadFault> {
         match key == self.corrupt {
-            true => Err(ReadFault::Io("bad block".to_owned())),
+            true => Err(ReadFault::Corrupt { what: "bad block" }),
             false => self.rows.get(family, key),
         }
     }
@@ -164,6 +164,6 @@ impl StateView for CorruptRows {
             is_met = key == self.corrupt;
             !is_met && visit(key, value)
         })?;
-        if is_met { Err(ReadFault::Io("bad block".to_owned())) } else { Ok(()) }
+        if is_met { Err(ReadFault::Corrupt { what: "bad block" }) } else { Ok(()) }
     }
 }

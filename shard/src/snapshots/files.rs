@@ -28,7 +28,7 @@ pub(super) const IN: &str = "in";
 pub(super) const MANIFEST: &str = "manifest";
 /// Size after which a file is closed and the next one started, in bytes.
 pub(super) const FILE_TARGET_BYTES: u64 = 64 << 20;
-/// Bytes read or written at once.
+/// Size of the I/O buffer in bytes.
 const BUFFER_BYTES: usize = 256 << 10;
 
 /// Directory of a snapshot that is being received.

@@ -26,7 +26,7 @@ use super::install::{Install, Marker, run};
 use super::store::SnapshotStore;
 use crate::Fatal;
 use crate::clock::cpu_wait_ns;
-use crate::corruption::{CorruptReplicas, is_transient_error};
+use crate::corruption::CorruptReplicas;
 use crate::destruction::{Destruction, delete_released};
 use crate::ingress::{Event, ExclusiveJob};
 use crate::metrics::Metrics;
@@ -179,7 +179,6 @@ impl Workers {
                 store: &reading.store,
                 corruptions: &reading.corruptions,
                 metrics: &reading.metrics,
-                fatal: &reading.fatal,
                 bytes_per_second: reading.scrub_bytes_per_second,
                 wait: &|time| waiting.pause(time),
                 cpu_wait_ns: &cpu_wait_ns,
@@ -276,7 +275,7 @@ fn create(parts: &WorkerParts, wanted: &CreateSnapshot, stop: &AtomicBool) {
         Err(error) => {
             parts.metrics.snapshots_failed.fetch_add(1, Ordering::Relaxed);
             warn!(shard = shard.0, to = to.0, %error, "could not cut snapshot");
-            if error.is_corruption() && !is_transient_error(&error.to_string()) {
+            if error.is_corruption() {
                 // Another replica can create it, and repair this one.
                 parts.corruptions.unreadable(shard, &error.to_string());
             }
@@ -396,10 +395,7 @@ fn recover(parts: &WorkerParts, recovery: QuorumRecovery) {
             parts.snapshots.forget(shard).iter().for_each(|path| remove(path));
             // No peer is left to repair it. It continues without the corrupt data, which the next read detects again.
             parts.corruptions.forget(shard);
-            warn!(
-                shard = shard.0,
-                "shard lost a majority of voters; local replica is now the sole voter"
-            );
+            warn!(shard = shard.0, "shard lost its quorum; local replica is now the sole voter");
         }
         Ok(false) => {}
         Err(RecoveryError::Store(error)) => parts.fatal.end(&error.to_string()),

@@ -246,12 +246,12 @@ fn kept_failure(call: &Call, owner: Owner, reason: StopReason) -> Failure {
         StopReason::Rejected(rejection) => {
             call.rejected(owner.shard, rejection).into_retryable("the removal is not confirmed")
         }
-        StopReason::Rejected(CommandResult::WrongShard { owner_epoch }) => {
+        StopReason::NotCommitted(CommandResult::WrongShard { owner_epoch }) => {
             Failure::WrongShard { owner_epoch }
         }
-        StopReason::Rejected(CommandResult::UnknownVault) => Failure::UnknownVault(owner.vault),
-        StopReason::Rejected(CommandResult::VaultDeleted) => Failure::deleted(owner.vault),
-        StopReason::Rejected(_) => {
+        StopReason::NotCommitted(CommandResult::UnknownVault) => Failure::UnknownVault(owner.vault),
+        StopReason::NotCommitted(CommandResult::VaultDeleted) => Failure::deleted(owner.vault),
+        StopReason::NotCommitted(_) => {
             Failure::Internal("unexpected result type for an expiry command")
         }
     }

@@ -100,7 +100,7 @@ impl Api {
             let vault = ids::vault_ref(message.namespace_id, message.vault_id)?;
             if message.start_height == 0 {
                 let problem =
-                    "start_height must be at least 1: the genesis block 0 is not announced";
+                    "start_height must be at least 1: block 0 (genesis) has no transactions";
                 return Err(Failure::field("start_height", problem));
             }
             Ok(Watch { vault, start_height: Some(message.start_height), content: BlockContent })

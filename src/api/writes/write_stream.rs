@@ -177,7 +177,7 @@ impl WriteStream {
         self.begin(ticket, input);
     }
 
-    /// Proposes a write if that is possible at once, else lets a task wait or forward it.
+    /// Proposes a write if that is possible without waiting, else lets a task wait or forward it.
     fn begin(&mut self, ticket: u64, input: WriteInput) {
         let Some(waiting) = self.in_flight.get_mut(&ticket) else { return };
         let owner = self.call.local_owner(input.vault);
@@ -228,7 +228,7 @@ impl WriteStream {
         self.last_used = Instant::now();
         self.durations.observe((self.last_used - ended.began).as_secs_f64());
         let mut response = outcome.unwrap_or_else(|failure| v1::WriteStreamResponse {
-            result: Some(v1::write_stream_response::Result::Rejection(failure.into())),
+            result: Some(v1::write_stream_response::Result::Refusal(failure.into())),
             ..v1::WriteStreamResponse::default()
         });
         response.correlation_id = ended.correlation_id;
@@ -378,7 +378,7 @@ pub(crate) fn idle_time() -> Duration {
 
 fn plain(response: v1::WriteResponse) -> v1::WriteStreamResponse {
     v1::WriteStreamResponse {
-        result: Some(v1::write_stream_response::Result::Reply(response)),
+        result: Some(v1::write_stream_response::Result::Answer(response)),
         ..v1::WriteStreamResponse::default()
     }
 }

@@ -202,7 +202,7 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        // HTTP/2 writes before it reads, so without this check a silent client would never time out.
+        // HTTP/2 writes before it reads, so without this check an idle client would never time out.
         if matches!(self.socket, Socket::Opening(_)) && self.poll_end(context) {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }

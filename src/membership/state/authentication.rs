@@ -87,7 +87,7 @@ impl PeerState {
         if side == HandshakeSide::Request {
             self.request_lookup(identity, &statement, &proof)?;
         }
-        let detail = format!("node {} is not known to this node yet", identity.node_id);
+        let detail = format!("node ID {} is not known to this node yet", identity.node_id);
         Err(self.rejection(RejectionReason::Unspecified, detail))
     }
 

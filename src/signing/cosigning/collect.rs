@@ -142,7 +142,7 @@ impl Voters {
     }
 }
 
-/// Asks the other voters to cosign a log head that this node also signs, until every voter set has reached its
+/// Collects cosignatures of a log head that this node also signs, until every voter set has reached its
 /// threshold. After the timeout, one set is enough. Returns the verified signature lines.
 pub async fn collect(
     services: &SigningServices,
@@ -234,7 +234,7 @@ async fn query(
                     voter.signer.cosignature_line(&checkpoint, time, &signature)
                 });
                 let Some(line) = line else {
-                    warn!(node, "voter returned an invalid cosignature");
+                    warn!(node_id = node, "voter returned an invalid cosignature");
                     return VoterResponse::Nothing;
                 };
                 return VoterResponse::Line { line, public_key: voter.signer.public_key };
@@ -242,7 +242,7 @@ async fn query(
             Some(Reply::Rejection(rejection)) => match rejection.reason() {
                 Reason::Contradiction => {
                     let (origin, size) = (&checkpoint.origin, checkpoint.size);
-                    error!(node, %origin, size, detail = rejection.detail,
+                    error!(node_id = node, %origin, size, detail = rejection.detail,
                         "voter rejected cosign request: its vault history diverges");
                     return VoterResponse::Contradiction;
                 }

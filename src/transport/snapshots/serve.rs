@@ -156,7 +156,7 @@ impl SnapshotServer {
             return Err((FetchRejectionReason::OtherCluster, detail));
         }
         if self.resolver.membership(node) != Membership::Member(store) {
-            let detail = format!("node {node} with store {store} is not a known member");
+            let detail = format!("node ID {node} with store {store} is not a known member");
             return Err((FetchRejectionReason::UnknownStore, detail));
         }
         Ok(())

@@ -239,7 +239,7 @@ fn list_page_requires_existing_start_key() {
     };
     assert!(prove(&mut replica, &some).is_some());
     assert_eq!(prove(&mut replica, &[&some[..], b"x"].concat()), None, "no such leaf");
-    assert_eq!(prove(&mut replica, &prefix), None, "no such leaf, though the list goes on");
+    assert_eq!(prove(&mut replica, &prefix), None, "no such leaf, although the list continues");
     assert_eq!(prove(&mut replica, &[&prefix[..], &[0xff]].concat()), None, "after the list");
     assert_eq!(prove(&mut replica, &[0]), None, "a leaf of another list");
     replica.check_list(&prefix, ALL, 0);

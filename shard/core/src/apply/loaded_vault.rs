@@ -14,7 +14,7 @@ use crate::rows::{
 use crate::stored::{StoredLog, StoredState, add_changed_keys, stored_body};
 use crate::view::{RowWrite, StateView};
 
-/// Maximum number of keys that tree recovery reconciles at once.
+/// Maximum number of keys that tree recovery reconciles per batch.
 const RECONCILE_KEYS_MAX: usize = 16_384;
 /// Estimated page bytes per changed key, to bound the bytes that a flush writes.
 const PAGE_BYTES_PER_KEY: u64 = 300;

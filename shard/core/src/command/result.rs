@@ -62,7 +62,7 @@ pub struct RestoreProgress {
 
 /// Why a restored block is rejected. The same on every replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum RestoreRejection {
     /// The vault has another block at this height, or the block does not follow the vault's last one.
     #[error("block {height} does not belong to this vault's chain")]
@@ -83,7 +83,7 @@ pub enum RestoreRejection {
 
 /// A rule of the chain format that a restored block breaks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum BlockRule {
     #[error("its timestamp is after the year 2262, or does not match those of its transactions")]
     Time,

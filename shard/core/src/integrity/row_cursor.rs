@@ -10,7 +10,7 @@ use crate::view::{Family, StateView};
 
 /// Maximum number of rows per chunk.
 const ROWS_PER_BATCH: usize = 1_024;
-/// Bytes read at once; the last row may exceed them.
+/// Bytes read per batch; the last row may exceed them.
 const BATCH_BYTES: usize = 1 << 20;
 
 /// A key and its value.

@@ -14,7 +14,7 @@ use super::{QueryError, read_height, vault_row};
 use crate::stored::{Anchors, add_changed_keys, stored_body, stored_header};
 use crate::view::StateView;
 
-/// Keys that a tree applies at once during the replay.
+/// Keys that a tree applies per batch during the replay.
 const RECONCILE_KEYS: usize = 1024;
 
 /// The state tree of a vault as it was after one block.

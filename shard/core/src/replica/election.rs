@@ -147,7 +147,7 @@ impl RaftReplica {
     /// every node. Peers that have a leader reject the pre-vote. Waits for the end of the vote embargo.
     pub(crate) fn campaign(&mut self, now_ms: u64) {
         let knows_leader = self.raw.raft.leader_id != raft::INVALID_ID;
-        // raft itself would let a learner campaign, and at once elect a replica that knows of no voters.
+        // raft itself would let a learner campaign, and immediately elect a replica that knows of no voters.
         let may_lead =
             self.raw.raft.promotable() && !self.is_frozen() && !self.is_voting_suspended();
         if may_lead && !self.has_campaigned && !knows_leader {

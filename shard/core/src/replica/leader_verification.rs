@@ -1,6 +1,6 @@
 //! Leader verification: decides whether an unknown leader leads a newer configuration of this replica's shard.
 //!
-//! The replica asks the known members who their leader is. It is never locked out permanently: if no known member names
+//! The replica queries the known members for their leader. It is never locked out permanently: if no known member names
 //! a leader, an unknown peer that keeps leading is eventually accepted.
 //!
 //! Query and response are shard messages that start with 0, which no Raft message does, so builds that do not know them

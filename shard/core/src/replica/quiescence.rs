@@ -108,7 +108,7 @@ impl RaftReplica {
             self.ticks_leaderless = self.ticks_leaderless.max(timeout);
             self.stagger_election_timeout();
         }
-        // It may vote at once, but the rest of its timeout remains, or all followers would campaign together.
+        // It may vote immediately, but the rest of its timeout remains, or all followers would campaign together.
         self.raw.raft.election_elapsed = self.ticks_leaderless.min(timeout);
     }
 
@@ -184,7 +184,7 @@ impl RaftReplica {
             }
             _ => self.note_activity(),
         }
-        // The response tells the leader.
+        // The response notifies the leader.
         self.quiescence.is_wake_request_due &= !is_from_leader;
     }
 

@@ -15,7 +15,7 @@ pub(super) struct WaitingRead {
     pub(super) deadline_ms: u64,
 }
 
-/// One ReadIndex request: asks a quorum whether this term's leader still leads. Its context is never used again.
+/// One ReadIndex request: confirms this term's leadership with a quorum. Its context is never used again.
 pub(super) struct ReadRound {
     pub(super) context: Vec<u8>,
     pub(super) reads: Vec<WaitingRead>,

@@ -14,7 +14,7 @@ use crate::effects::{Effects, TruncateLog};
 
 /// Ticks between checks of a log that hardly grows.
 const SAMPLE_TICKS: u32 = 20;
-/// Entries or bytes that make a truncation worthwhile at once.
+/// Entries or bytes that make a truncation worthwhile immediately.
 const BATCH_ENTRIES: u64 = 1024;
 const BATCH_BYTES: u64 = 1 << 20;
 /// Maximum number of a shard's entries deleted in one batch, to bound the batch's latency.

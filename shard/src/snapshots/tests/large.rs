@@ -30,7 +30,7 @@ const SOURCE_VARIABLE: &str = "LEDGER_TEST_SOURCE";
 
 #[test]
 #[ignore = "writes more than a gigabyte"]
-fn a_large_snapshot_is_created_verified_and_installed_in_little_memory() {
+fn large_snapshot_round_trip_uses_bounded_memory() {
     if let Some(directory) = std::env::var_os(SOURCE_VARIABLE) {
         return measure(Path::new(&directory));
     }
@@ -47,7 +47,7 @@ fn a_large_snapshot_is_created_verified_and_installed_in_little_memory() {
     drop((store, applier));
     // A separate process has no memory left over from creating the source.
     let name = "snapshots::tests::large::\
-                a_large_snapshot_is_created_verified_and_installed_in_little_memory";
+                large_snapshot_round_trip_uses_bounded_memory";
     let status = std::process::Command::new(std::env::current_exe().unwrap())
         .args(["--exact", name, "--ignored", "--nocapture"])
         .env(SOURCE_VARIABLE, directory.path())
