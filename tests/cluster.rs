@@ -67,6 +67,7 @@ mod relocations;
 mod resources;
 mod returning;
 mod rollouts;
+mod scaling;
 mod service_address;
 mod services;
 mod signing_crashes;

@@ -4,8 +4,8 @@
 use std::future::Future;
 
 use ledger::test_hooks::PLANNER_SPEED_VARIABLE;
-use ledger_cli::replicas::wait_converged;
 use ledger_client::{TrustSource, VerifiedOptions};
+use ledger_demo::replicas::wait_converged;
 use ledger_types::StateKey;
 use serde_json::Value;
 
@@ -16,7 +16,7 @@ use super::load::{AcknowledgedWrites, Load, assert_held};
 use super::points::Points;
 use super::proofs::verifying;
 
-/// Runs the planner's clock 15 times faster: nodes report three times a second, and a shard's cooldown is 40 seconds.
+/// Runs the planner's clock 15 times faster: nodes report three times a second, and a new node warms up in two seconds.
 pub(super) const SPEED: (&str, &str) = (PLANNER_SPEED_VARIABLE, "15");
 /// Timeout for changing the replicas of many shards in sequence.
 pub(super) const MOVES_TIME_MAX: Duration = Duration::from_secs(240);
@@ -37,7 +37,7 @@ where
     }
 }
 
-async fn nodes(client: &Client) -> Result<Vec<v1::OperatedNode>, String> {
+pub(super) async fn nodes(client: &Client) -> Result<Vec<v1::OperatedNode>, String> {
     Ok(client.list_nodes(false).await.map_err(|error| error.to_string())?.nodes)
 }
 
@@ -50,7 +50,11 @@ pub(super) async fn wait_three_voters(client: &Client, without: &[&str]) {
 }
 
 /// Waits until each shard satisfies `is_right` and no replica change is in progress.
-async fn wait_shards(client: &Client, what: &str, is_right: impl Fn(&v1::OperatedShard) -> bool) {
+pub(super) async fn wait_shards(
+    client: &Client,
+    what: &str,
+    is_right: impl Fn(&v1::OperatedShard) -> bool,
+) {
     placed(what, || async {
         let shards = client.list_shards().await.map_err(|error| error.to_string())?;
         let is_whole = |shard: &v1::OperatedShard| {
@@ -60,6 +64,13 @@ async fn wait_shards(client: &Client, what: &str, is_right: impl Fn(&v1::Operate
         if open.is_empty() { Ok(()) } else { Err(format!("{open:?}")) }
     })
     .await;
+}
+
+/// Decommissions nodes and returns the command's output. Retries, because the request is rejected while a node that it
+/// depends on is late with its report.
+pub(super) async fn decommission(tool: &Tool, names: &str) -> String {
+    let line = format!("node decommission {names} --yes --wait");
+    placed("the nodes are decommissioned", || async { tool.tries(&line) }).await
 }
 
 /// Raises the replication factor from three to five and lowers it again.
@@ -114,10 +125,7 @@ async fn replace_initial_members(cluster: &mut Cluster) {
     }
     let client = cluster.client().await;
     let tool = Tool::of(cluster);
-    let leave = "node decommission 1 2";
-    let may_leave = || async { tool.try_json(&format!("{leave} --dry-run")) };
-    placed("the newcomers may get replicas", may_leave).await;
-    tool.json(&format!("{leave} --yes --wait"));
+    decommission(&tool, "1 2").await;
     for mut initial_member in cluster.servers.drain(..2) {
         assert!(initial_member.wait_exit(WAIT_MAX).await.unwrap().success());
     }
@@ -205,7 +213,7 @@ async fn new_nodes_get_replicas_and_replace_all_initial_members() {
     let tool = Tool::of(&cluster);
     let plan = tool.json("node decommission 0 --dry-run");
     assert!(plan["moves"].as_array().is_some_and(|moves| !moves.is_empty()), "{plan}");
-    tool.json("node decommission 0 --yes --wait");
+    decommission(&tool, "0").await;
     assert!(cluster.servers[0].wait_exit(WAIT_MAX).await.unwrap().success());
     wait_three_voters(&client, &["0"]).await;
     load.wait_more(5).await;
@@ -237,7 +245,7 @@ async fn decommissioned_nodes_rejoin_with_old_data_directories() {
     assert_eq!(before.iter().map(|node| node.node_id).max(), Some(5));
     load.wait_more(5).await;
 
-    tool.json("node decommission 3 4 --yes --wait");
+    decommission(&tool, "3 4").await;
     for server in &mut cluster.servers[3..] {
         assert!(server.wait_exit(WAIT_MAX).await.unwrap().success());
     }
@@ -250,7 +258,6 @@ async fn decommissioned_nodes_rejoin_with_old_data_directories() {
         server.resume().unwrap();
         server.wait_ready(READY_TIMEOUT).await.unwrap();
     }
-    // Raising the factor adds replicas immediately, whereas rebalancing would wait for the shards' cooldown.
     change_factor(&tool, &client).await;
     let after = placed("they have replicas again", both_are_used).await;
     assert!(after[3..].iter().all(|node| node.node_id > 5), "they are new nodes: {after:?}");
@@ -287,11 +294,8 @@ async fn shutdown_of_several_nodes_waits_until_shards_keep_quorum() {
     }
     load.wait_more(5).await;
     load.finish().await;
-    let shards = client.list_shards().await.unwrap();
-    let staying = |shard: &v1::OperatedShard| {
-        shard.nodes.iter().filter(|node| ["0", "1", "2"].contains(&node.as_str())).count()
-    };
-    assert!(shards.iter().all(|shard| staying(shard) >= 2), "{shards:?}");
+    // Both nodes announced their shutdown, so their remaining replicas are replaced without an operator.
+    wait_three_voters(&client, &["3", "4"]).await;
 
     // If all nodes are stopping, none of them waits.
     for server in &cluster.servers[..3] {

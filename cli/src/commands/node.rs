@@ -13,16 +13,18 @@ use crate::failure::Failure;
 use crate::move_plan::show_plan;
 use crate::output::{self, Format, bytes_text};
 use crate::polling::{FAILURES_MAX, POLL_INTERVAL};
-use crate::status::{ClusterStatus, Node, ReplicaCopy};
+use crate::status::{ClusterStatus, Node, ReplicaCopy, Wait};
 use crate::survey::{self, Replied};
 use crate::{confirm, names, session, stdio};
 
 const COLUMNS: &[&str] =
-    &["node", "name", "state", "zone", "shards", "leaders", "disk", "writes/s", "last seen"];
+    &["node id", "name", "state", "zone", "replicas", "leaders", "disk", "writes/s", "last seen"];
+/// A node counts as unresponsive after this long without a report, as it does for the planner.
+const REPORT_TIMEOUT_MS: u64 = 15_000;
 
 commands! {
     NodeCommand {
-        /// List the nodes, and anything that blocks a pending change.
+        /// List the nodes, and what pending changes are waiting for or blocked by.
         ["ledger-cli node list"]
         List(NoOptions) => list,
         /// Move all replicas off the given nodes. The nodes remain cluster members.
@@ -45,15 +47,17 @@ async fn list(_: &NoOptions, global: &GlobalOptions) -> Result<(), Failure> {
     match Box::pin(survey::query_leader(global, probe)).await? {
         Replied::Leader(listed) => {
             let nodes: Vec<Node> = listed.nodes.iter().map(Node::of_listed).collect();
-            show(global.format(), &nodes, &listed.blockers);
+            let waits: Vec<Wait> = listed.waits.iter().map(Wait::of).collect();
+            show(global.format(), &nodes, &waits, &listed.obstacles);
             if global.format() == Format::Table {
-                listed.blockers.iter().for_each(|one| stdio::line(&[format!("blocked: {one}")]));
+                waits.iter().for_each(|wait| stdio::line(&[wait.text()]));
+                listed.obstacles.iter().for_each(|one| stdio::line(&[format!("blocked: {one}")]));
             }
             Ok(())
         }
         Replied::Others(error, responses) => {
             let status = ClusterStatus::of(&responses);
-            show(global.format(), &status.nodes, &[status.fallback_warning(&error)]);
+            show(global.format(), &status.nodes, &[], &[status.fallback_warning(&error)]);
             status.exit_after_fallback(&error)
         }
     }
@@ -62,11 +66,17 @@ async fn list(_: &NoOptions, global: &GlobalOptions) -> Result<(), Failure> {
 #[derive(Serialize)]
 struct NodeList<'a> {
     nodes: &'a [Node],
+    waits: &'a [Wait],
     blockers: &'a [String],
 }
 
-fn show(format: Format, nodes: &[Node], blockers: &[String]) {
-    output::rows(format, COLUMNS, nodes.iter().map(row).collect(), &NodeList { nodes, blockers });
+fn show(format: Format, nodes: &[Node], waits: &[Wait], blockers: &[String]) {
+    output::rows(
+        format,
+        COLUMNS,
+        nodes.iter().map(row).collect(),
+        &NodeList { nodes, waits, blockers },
+    );
 }
 
 fn row(node: &Node) -> Vec<String> {
@@ -109,8 +119,20 @@ async fn drain(options: &DrainOptions, global: &GlobalOptions) -> Result<(), Fai
     let nodes = resolve(&client, &options.nodes).await?;
     let plan = client.drain_nodes(&nodes, options.off, options.dry_run).await?;
     show_plan(global.format(), &plan);
-    let is_empty = |node: &v1::OperatedNode| node.replicas == 0 && node.replicas_leaving == 0;
-    if options.wait { wait(&client, &nodes, global.format(), is_empty).await } else { Ok(()) }
+    if options.wait { wait(&client, &nodes, global.format(), is_drained).await } else { Ok(()) }
+}
+
+/// True if the node has no replicas, and has deleted their data or cannot do so because it is unresponsive.
+fn is_drained(node: &v1::OperatedNode) -> bool {
+    let is_responsive = node.silent_ms.is_some_and(|ms| ms <= REPORT_TIMEOUT_MS);
+    node.replicas == 0 && (node.replicas_leaving == 0 || !is_responsive)
+}
+
+fn progress_text(node: &v1::OperatedNode) -> String {
+    match node.replicas {
+        0 => format!("{}: all replicas have moved", node.name),
+        count => format!("{}: {count} replicas left", node.name),
+    }
 }
 
 #[derive(Args, Debug)]
@@ -172,19 +194,28 @@ async fn wait(
         if left.is_empty() {
             return Ok(());
         }
-        let counts = left.iter().map(|node| {
-            format!("{}: {} replicas left", node.name, node.replicas + node.replicas_leaving)
-        });
+        let counts = left.iter().copied().map(progress_text);
         let names: Vec<&str> = left.iter().map(|node| node.name.as_str()).collect();
         // Used only for progress output, so errors are ignored.
         let moving = moving_texts(&client.list_shards().await.unwrap_or_default(), &names);
         let blockers =
-            reply.blockers.iter().map(|blocker| format!("waits on a blocker: {blocker}"));
-        let text = counts.chain(moving).chain(blockers).collect::<Vec<_>>().join("; ");
-        if text != told && format == Format::Table {
-            stdio::line(&[&text]);
+            reply.obstacles.iter().map(|blocker| format!("waits on a blocker: {blocker}"));
+        let progress: Vec<String> = counts.chain(moving).chain(blockers).collect();
+        let waits: Vec<Wait> = reply.waits.iter().map(Wait::of).collect();
+        let line = |wait_text: fn(&Wait) -> String| {
+            progress
+                .iter()
+                .cloned()
+                .chain(waits.iter().map(wait_text))
+                .collect::<Vec<_>>()
+                .join("; ")
+        };
+        // A countdown alone is no news.
+        let state = line(|wait| wait.description.clone());
+        if state != told && format == Format::Table {
+            stdio::line(&[line(Wait::text)]);
         }
-        told = text;
+        told = state;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -249,6 +280,21 @@ mod tests {
         let cells = row(&ClusterStatus::of(&responses).nodes[0]);
         assert_eq!(cells.join("|"), "1|0|unreachable 35 s||2|0||?|35 s ago");
         assert_eq!(cells.len(), COLUMNS.len());
+    }
+
+    #[test]
+    fn removed_replicas_are_not_counted_and_awaited_only_on_responsive_node() {
+        let node = |replicas, last_contact_ms| v1::OperatedNode {
+            name: "1".to_owned(),
+            replicas,
+            replicas_leaving: 3,
+            silent_ms: last_contact_ms,
+            ..v1::OperatedNode::default()
+        };
+        assert_eq!(progress_text(&node(2, None)), "1: 2 replicas left");
+        assert_eq!(progress_text(&node(0, None)), "1: all replicas have moved");
+        assert!(is_drained(&node(0, None)) && is_drained(&node(0, Some(16_000))));
+        assert!(!is_drained(&node(0, Some(4_000))) && !is_drained(&node(1, None)));
     }
 
     #[test]

@@ -9,7 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ledger_meta::readiness::ReplicaProgress;
-use ledger_proof::system_entity::{ReplicaRole as EntityRole, ShardEntity, ShardReplica};
+use ledger_proof::system_entity::{
+    NodeEntity, ReplicaRole as EntityRole, ShardEntity, ShardReplica,
+};
 use ledger_proto::convert::reads;
 use ledger_proto::v1;
 use ledger_shard::{ConfState, DiskRoom, MemberProgress, ReplicaStatus, Role, SnapshotPhase};
@@ -18,11 +20,12 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tonic::{Request, Response};
 
+use crate::api::operator::cluster_state::placement_waits;
 use crate::api::reads::page_token::{PageCursor, PageTokens, Query};
 use crate::api::service::Api;
 use crate::cluster::feature_level::of_cluster;
-use crate::cluster::vault_move::stalled_vaults;
 use crate::context::{NodeContext, Stage};
+use crate::control::stalled_vaults;
 use crate::error::Failure;
 use crate::limits::single_flight::SingleFlight;
 use crate::routing::{Deadline, ResponseLimit, fitting_items};
@@ -82,6 +85,7 @@ impl Api {
             next_page_token,
             nodes: known_nodes(context, &self.reached).await,
             shards: if after == ShardId::SYSTEM { placements(context) } else { Vec::new() },
+            placement_waits: placement_waits(context),
         }))
     }
 
@@ -133,6 +137,7 @@ impl Api {
             DiskRoom::Low => v1::DiskLevel::Low,
             DiskRoom::Full => v1::DiskLevel::Full,
         });
+        summary.store_corruption = context.reader.store_corruption().unwrap_or_default().to_owned();
         summary.diverged_vaults = context.signing.quarantine.count();
         summary
     }
@@ -213,11 +218,11 @@ fn wire_shard(
         first_index: status.first_index,
         log_bytes: status.log_bytes,
         oldest_entry_age_seconds: age_seconds(context.shards.now().wall_ns, status.oldest_entry_ns),
-        is_hibernated: status.is_hibernated,
+        is_asleep: status.is_hibernated,
         snapshot_phase: wire_phase(status.snapshot).into(),
         configuration: Some(wire_configuration(&status.conf_state)),
         members: status.members.iter().map(|one| wire_member(one, status.last_index)).collect(),
-        corruption: context.shards.corruption(status.shard).unwrap_or_default(),
+        damage: context.shards.corruption(status.shard).unwrap_or_default(),
         is_stopped: context.shards.is_apply_stopped(status.shard),
         is_leaderless: status.leaderless_ms >= context.shards.contact_limits().grace_ms(),
         is_lagging: matches!(
@@ -285,12 +290,19 @@ async fn known_nodes(
         address: node.address.clone(),
         zone: node.zone.clone(),
         reachable: is_reachable(node.id),
-        last_contact_seconds: match node.id == context.identity.node {
+        silent_seconds: match node.id == context.identity.node {
             true => 0,
-            false => context.peers.unresponsive_for(node.store_id).as_secs(),
+            false => silence(context, node).as_secs(),
         },
     });
     reported.collect()
+}
+
+/// Time since the last sign of life from a node. Raft messages alone are none: nodes that share no active shard exchange
+/// no messages for any length of time, whereas every node reports to the voters of `_system`.
+fn silence(context: &NodeContext, node: &NodeEntity) -> Duration {
+    let since_message = context.peers.unresponsive_for(node.store_id);
+    context.planner.report_age(node.id).map_or(since_message, |age| age.min(since_message))
 }
 
 async fn try_nodes(nodes: Vec<(NodeId, String)>) -> Result<ReachedNodes, Infallible> {
