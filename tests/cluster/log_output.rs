@@ -1,4 +1,4 @@
-//! A server whose log output is blocked or full drops log lines and keeps serving.
+//! Server logs: elections are logged, and a server whose log output is blocked or full drops lines and keeps serving.
 
 use std::fs::{File, OpenOptions};
 use std::path::PathBuf;
@@ -61,4 +61,15 @@ async fn blocked_log_output_drops_lines_and_keeps_serving() {
     cluster.servers[LAST].spec_mut().environment.pop();
     log_to(&mut cluster, log_file).await;
     cluster.assert_ready().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_election_is_logged_with_shard_term_and_leader() {
+    let cluster = Cluster::start(1).await;
+    let log = async || std::fs::read_to_string(&cluster.servers[0].spec().log_file).unwrap();
+    let is_election = |line: &str| {
+        let rest = line.replacen("leader elected", "", 1);
+        rest != line && ["shard", "term", "leader"].iter().all(|field| rest.contains(field))
+    };
+    until("the node logs an election", log, |log| log.lines().any(is_election)).await;
 }
