@@ -18,6 +18,7 @@ lint:
       - ledger/internal/v1/peer.proto
       - ledger/internal/v1/reports.proto
       - ledger/internal/v1/snapshots.proto
+      - ledger/internal/v1/store_replacement.proto
     # Published names that clients were compiled with: HealthService.Check takes HealthCheckRequest. Between
     # nodes, Exchange is a stream of frames and not of requests.
     RPC_REQUEST_STANDARD_NAME:

@@ -31,12 +31,13 @@ const PUBLIC_FILES: [&str; 16] = [
     "ledger/v1/access_service.proto",
 ];
 /// The files of the package for node-to-node calls.
-const INTERNAL_FILES: [&str; 5] = [
+const INTERNAL_FILES: [&str; 6] = [
     "ledger/internal/v1/peer.proto",
     "ledger/internal/v1/commands.proto",
     "ledger/internal/v1/snapshots.proto",
     "ledger/internal/v1/cosigners.proto",
     "ledger/internal/v1/reports.proto",
+    "ledger/internal/v1/store_replacement.proto",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

@@ -15,6 +15,7 @@ mod reads;
 mod reports;
 mod server;
 mod service;
+mod store_replacement;
 mod writes;
 
 pub use proofs::log_files::LogFileError;

@@ -4,6 +4,7 @@
 //! transfers leadership, drains requests, and stops the shards. This file defines only that order.
 
 mod clients;
+mod corrupt_store;
 mod retired;
 mod services;
 mod tasks;
@@ -54,7 +55,7 @@ const STOP_TIME_MAX: Duration = Duration::from_secs(90);
 
 /// Why a node fails to start, or stops with an error.
 #[derive(Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum NodeError {
     #[error("failed to open data directory {path}")]
     Store { path: PathBuf, source: OpenError },
@@ -73,6 +74,13 @@ pub enum NodeError {
     Peers(#[from] StateError),
     #[error("the node was decommissioned")]
     Retired,
+    #[error("the store is corrupt; restart the node, and it rebuilds the store from its peers")]
+    ReplacementDue,
+    #[error(
+        "the store is corrupt; a restart rebuilds it if all its shards have a healthy quorum on other nodes; \
+         otherwise see docs/operations/vault-repair.md"
+    )]
+    CorruptStore(#[source] Box<NodeError>),
     #[error("failed to start the local shards")]
     Boot(#[from] BootError),
     #[error("failed to load quarantined vaults")]
@@ -95,7 +103,9 @@ pub fn run(config: Config) -> Result<(), NodeError> {
     loop {
         match run_store(config.clone()) {
             Err(NodeError::Retired) => retired::reset_store(&config.data_dir)?,
-            ended => return ended,
+            ended => {
+                return ended.map_err(|error| corrupt_store::with_advice(error, &config.data_dir));
+            }
         }
     }
 }
@@ -112,10 +122,19 @@ fn run_store(mut config: Config) -> Result<(), NodeError> {
             what: "failed to start the async runtime".to_owned(),
             source,
         })?;
-    let signals = {
+    let mut signals = {
         let _inside = runtime.enter();
         StopSignals::listen()
     };
+    let is_stopped = runtime.block_on(async {
+        tokio::select! {
+            checked = corrupt_store::discard_if_replaceable(&config) => checked.map(|()| false),
+            () = signals.received() => Ok(true),
+        }
+    });
+    if is_stopped? {
+        return Ok(());
+    }
     let store_config = StoreConfig {
         write_buffer_bytes: config.write_buffer_bytes,
         block_cache_bytes: config.block_cache_bytes,
@@ -179,8 +198,11 @@ async fn serve(
         cluster = %established.identity.cluster, node = established.identity.node.0,
         "node is serving; Raft is running for all local shards"
     );
-    let ending = wait_for_shutdown(&mut signals, &peers, &mut server, &mut http).await;
-    if ending.is_ok() {
+    let ending = tokio::select! {
+        ending = wait_for_shutdown(&mut signals, &peers, &mut server, &mut http) => ending,
+        due = corrupt_store::wait_until_replaceable(&running.context.config, &store) => Err(due),
+    };
+    if matches!(ending, Ok(()) | Err(NodeError::ReplacementDue)) {
         info!("stopping node");
         slot.enter(Stage::Draining);
         leave(&running.context).await;

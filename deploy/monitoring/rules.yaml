@@ -90,6 +90,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} shards have fewer voters than the replication factor. Do not stop or replace any node."
+      - alert: LedgerStoreCorrupt
+        expr: ledger_store_corrupt == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has a corrupt store that cannot be replaced yet. Do not stop any other node."
       - alert: LedgerShardCorrupt
         expr: min by (namespace, job, shard) (ledger_replica_is_corrupt) == 1
         for: 5m

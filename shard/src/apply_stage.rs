@@ -17,10 +17,11 @@ use ledger_shard_core::entry::LogEntry;
 use ledger_shard_core::query::{self, QueryError};
 use ledger_types::{ShardId, VaultRef};
 use parking_lot::Mutex;
+use thiserror::Error;
 
 use crate::apply_threads::ApplyThreads;
 use crate::callbacks::{AppliedCommand, BlockListener};
-use crate::corruption::{CorruptReplicas, is_transient_error, retry_on_exhaustion};
+use crate::corruption::{CorruptReplicas, retry_transient};
 use crate::ingress::WriteWaiter;
 use crate::metrics::Metrics;
 use crate::reads::{StoreView, owner_of};
@@ -93,12 +94,12 @@ impl ApplyStage {
         for one in batch.chunks(1) {
             let shard = one[0].shard;
             if !self.corruptions.is_stopped(shard) {
-                let applied = retry_on_exhaustion(|| self.apply_entries(one, waiting, inputs));
-                let Err(fault) = applied else { continue };
-                if is_transient_error(&fault) {
-                    self.fatal.end(&fault);
+                let apply = || self.apply_entries(one, waiting, inputs);
+                let Err(error) = retry_transient(ApplyError::is_transient, apply) else { continue };
+                if error.is_transient() {
+                    self.fatal.end(&error.to_string());
                 }
-                self.corruptions.stopped(shard, &fault);
+                self.corruptions.stopped(shard, &error.to_string());
                 inputs.push(Input::Corrupt { shard, is_stopped: true });
             }
             // The outcome of their commands is unknown on this node.
@@ -114,7 +115,7 @@ impl ApplyStage {
         batch: &[CommittedEntries],
         waiting: &mut VecDeque<WaitingCommand>,
         inputs: &mut Vec<Input>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ApplyError> {
         let begin = Instant::now();
         self.output = ApplyOutput::default();
         {
@@ -163,13 +164,13 @@ impl ApplyStage {
                 self.listener.contradiction(noted);
                 false
             }
-            Err(QueryError::Fault(fault)) if !is_transient_error(&fault.to_string()) => {
+            Err(QueryError::Fault(fault)) if !fault.is_transient() => {
                 if let Some(owner) = owner_of(&self.store, noted.vault) {
                     self.corruptions.unreadable(owner, &format!("vault {}: {fault}", noted.vault));
                 }
                 false
             }
-            // Neither a vault that has since been deleted nor resource exhaustion is a contradiction.
+            // Neither a vault that has since been deleted nor a transient error is a contradiction.
             Err(_) => false,
         });
         self.listener.checkpoints(&checkpoints);
@@ -188,14 +189,31 @@ impl ApplyStage {
     }
 }
 
+/// Why entries were not applied.
+#[derive(Debug, Error)]
+pub(crate) enum ApplyError {
+    #[error(transparent)]
+    Fault(ApplyFault),
+    #[error("state machine panicked: {0}")]
+    Panic(String),
+}
+
+impl ApplyError {
+    /// See [`ApplyFault::is_transient`].
+    pub(crate) fn is_transient(&self) -> bool {
+        matches!(self, ApplyError::Fault(fault) if fault.is_transient())
+    }
+}
+
 /// Applies entries, and resets the state machine after an error or a panic, which can only have corrupted its memory.
 pub(crate) fn apply_or_restart(
     applier: &mut Applier,
     apply: impl FnOnce(&mut Applier) -> Result<(), ApplyFault>,
-) -> Result<(), String> {
-    let applied =
-        catch_unwind(AssertUnwindSafe(|| apply(applier).map_err(|fault| fault.to_string())));
-    let applied = applied.unwrap_or_else(|panic| Err(panic_text(&*panic)));
+) -> Result<(), ApplyError> {
+    let applied = match catch_unwind(AssertUnwindSafe(|| apply(applier))) {
+        Ok(applied) => applied.map_err(ApplyError::Fault),
+        Err(panic) => Err(ApplyError::Panic(panic_text(&*panic))),
+    };
     if applied.is_err() {
         applier.restart();
     }
@@ -221,7 +239,7 @@ pub(crate) fn with_applier_locked<T, E>(
 fn panic_text(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-    format!("state machine panicked: {}", text.unwrap_or("no message"))
+    text.unwrap_or("no message").to_owned()
 }
 
 /// Completes the callers whose commands were applied. All three lists are in log order. On a follower, most replies

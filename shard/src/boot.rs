@@ -22,7 +22,6 @@ use parking_lot::Mutex;
 use thiserror::Error;
 use tracing::{error, warn};
 
-use crate::corruption::is_transient_error;
 use crate::destruction;
 use crate::log_sink::{replace_log_prefix, stored_promise};
 use crate::reads::{StoreView, last_key};
@@ -51,6 +50,20 @@ pub enum BootError {
     /// Files of a removed replica cannot be deleted.
     #[error(transparent)]
     Snapshots(#[from] SnapshotError),
+}
+
+impl BootError {
+    /// True if a read failed although the shard's rows may be intact.
+    pub(crate) fn is_transient(&self) -> bool {
+        match self {
+            BootError::Shard(ShardRowsError::Read(fault)) | BootError::Markers(fault) => {
+                fault.is_transient()
+            }
+            BootError::Store(error) => error.is_transient(),
+            BootError::Snapshots(error) => !error.is_corruption(),
+            BootError::Shard(_) | BootError::Exists { .. } => false,
+        }
+    }
 }
 
 /// The shards found in a store at startup.
@@ -121,10 +134,7 @@ fn lost_log(store: &Store, node: NodeId, shard: ShardId) -> Option<LostLog> {
     let view = StoreView::live(store);
     let is_readable = last_entry(store, shard).is_ok() && is_log_head_readable(&view, shard);
     let lost = LostLog::new(&view, node, shard, stored_promise(store, shard));
-    // Running out of memory or file descriptors is not corruption.
-    let is_corrupt = || {
-        read_head(store, node, shard).is_err_and(|error| !is_transient_error(&error.to_string()))
-    };
+    let is_corrupt = || read_head(store, node, shard).is_err_and(|error| !error.is_transient());
     lost.filter(|_| !is_readable && is_corrupt())
 }
 
@@ -171,12 +181,11 @@ fn log_bytes(store: &Store, shard: ShardId, first: u64, last: u64) -> u64 {
 /// Loads one shard from the store.
 pub fn load_shard(store: &Store, node: NodeId, shard: ShardId) -> Result<ReplicaBoot, BootError> {
     let reason = match load_rows(store, node, shard) {
-        Err(BootError::Shard(reason @ ShardRowsError::Read(_))) => reason,
+        Err(BootError::Shard(ShardRowsError::Read(fault))) if !fault.is_transient() => {
+            ShardRowsError::Read(fault)
+        }
         loaded => return loaded,
     };
-    if is_transient_error(&reason.to_string()) {
-        return Err(reason.into());
-    }
     // An unapplied entry is unreadable.
     let promise = stored_promise(store, shard);
     let view = WatchedView::of(store);
@@ -230,25 +239,24 @@ pub fn log_end(store: &Store, node: NodeId, shard: ShardId) -> Option<LogEnd> {
 /// A live view that records transient read errors, for readers that skip unreadable rows.
 struct WatchedView<'a> {
     rows: StoreView<'a>,
-    /// A transient error that does not indicate corruption: the process is out of file descriptors or memory.
-    shortage: Mutex<Option<ReadFault>>,
+    transient: Mutex<Option<ReadFault>>,
 }
 
 impl WatchedView<'_> {
     fn of(store: &Store) -> WatchedView<'_> {
-        WatchedView { rows: StoreView::live(store), shortage: Mutex::default() }
+        WatchedView { rows: StoreView::live(store), transient: Mutex::default() }
     }
 
     /// Returns an error if a read failed transiently. The skipped rows may be intact, so the caller must discard its
     /// results.
     fn check(&self) -> Result<(), ShardRowsError> {
-        self.shortage.lock().take().map_or(Ok(()), |fault| Err(fault.into()))
+        self.transient.lock().take().map_or(Ok(()), |fault| Err(fault.into()))
     }
 
     fn watched<T>(&self, read: Result<T, ReadFault>) -> Result<T, ReadFault> {
         read.inspect_err(|fault| {
-            if is_transient_error(&fault.to_string()) {
-                *self.shortage.lock() = Some(fault.clone());
+            if fault.is_transient() {
+                *self.transient.lock() = Some(fault.clone());
             }
         })
     }

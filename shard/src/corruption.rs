@@ -13,22 +13,21 @@ use std::time::{Duration, Instant};
 
 use crossbeam::channel::Sender;
 use ledger_shard_core::effects::Input;
-use ledger_types::ShardId;
+use ledger_types::{Backoff, ShardId};
 use parking_lot::Mutex;
 use tracing::{error, info, warn};
 
 use crate::ingress::Event;
 use crate::metrics::Metrics;
 
-/// Initial backoff after a rebuild, during which read errors in the replica are ignored. Doubles with every rebuild: an
+/// Backoff after a rebuild, during which read errors in the replica are ignored. Doubles with every rebuild: an
 /// error that recurs after every snapshot is not caused by the disk.
-const REBUILD_BACKOFF: Duration = Duration::from_secs(60);
-/// Maximum number of doublings.
-const DOUBLINGS_MAX: u32 = 10;
+const REBUILD_BACKOFF: Backoff =
+    Backoff::new(Duration::from_secs(60), Duration::from_secs(60 << 10));
 
-/// Timeout and retry interval for work that fails because the process is out of file descriptors or memory.
-const EXHAUSTION_TIMEOUT: Duration = Duration::from_secs(10);
-const EXHAUSTION_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// Timeout and retry interval for reads that fail with a transient error.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The corruption state of one replica.
 #[derive(Debug, Default)]
@@ -72,7 +71,7 @@ impl CorruptReplicas {
     /// Reports unreadable rows of a replica to the core. The replica keeps running where it can.
     pub(crate) fn unreadable(&self, shard: ShardId, detail: &str) {
         let is_handled = self.lines.lock().get(&shard).is_some_and(|line| {
-            let pause = REBUILD_BACKOFF * (1 << line.rebuilt.min(DOUBLINGS_MAX));
+            let pause = REBUILD_BACKOFF.delay(line.rebuilt);
             line.detail.is_some() || line.rebuilt_at.is_some_and(|at| at.elapsed() < pause)
         });
         if !is_handled {
@@ -147,30 +146,27 @@ impl CorruptReplicas {
     }
 }
 
-/// Retries work that fails because the process is out of file descriptors or memory, which does not indicate
-/// corruption. Returns the last result on timeout; the process must then exit, which frees both resources.
-pub(crate) fn retry_on_exhaustion<T, E: Display>(
+/// Retries work while it fails with a transient error, such as file descriptor exhaustion. Returns the last result on
+/// timeout; the process must then exit, because it can neither continue nor treat the data as corrupt.
+pub(crate) fn retry_transient<T, E: Display>(
+    is_transient: fn(&E) -> bool,
     mut work: impl FnMut() -> Result<T, E>,
 ) -> Result<T, E> {
     let mut begin = None;
     loop {
-        let done = work();
-        let fault = done.as_ref().err().map(E::to_string);
-        let Some(fault) = fault.filter(|fault| is_transient_error(fault)) else { return done };
+        let error = match work() {
+            Err(error) if is_transient(&error) => error,
+            done => return done,
+        };
         let begin = *begin.get_or_insert_with(|| {
-            warn!(fault, "out of file descriptors or memory; retrying read");
+            warn!(%error, "transient storage error; retrying read");
             Instant::now()
         });
-        if begin.elapsed() > EXHAUSTION_TIMEOUT {
-            return done;
+        if begin.elapsed() > RETRY_TIMEOUT {
+            return Err(error);
         }
-        thread::sleep(EXHAUSTION_RETRY_INTERVAL);
+        thread::sleep(RETRY_INTERVAL);
     }
-}
-
-/// True for a transient error that is not caused by the disk.
-pub fn is_transient_error(detail: &str) -> bool {
-    ["Too many open files", "Cannot allocate memory"].iter().any(|one| detail.contains(one))
 }
 
 #[cfg(test)]

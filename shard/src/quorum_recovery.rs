@@ -19,9 +19,8 @@ use parking_lot::Mutex;
 use thiserror::Error;
 use tracing::error;
 
-use crate::apply_stage::apply_or_restart;
+use crate::apply_stage::{ApplyError, apply_or_restart};
 use crate::boot::{BootError, load_shard, read_head};
-use crate::corruption::is_transient_error;
 use crate::fail_point;
 use crate::log_sink::replace_log_prefix;
 use crate::reads::StoreView;
@@ -51,7 +50,10 @@ pub(crate) enum RecoveryError {
     Incomplete,
     /// The log tail cannot be applied.
     #[error("failed to apply log tail: {0}")]
-    Apply(String),
+    Apply(ApplyError),
+    /// An entry of the log tail cannot be decoded.
+    #[error("failed to decode log tail: {0}")]
+    Entry(DecodeError),
     /// The database failed.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -96,16 +98,16 @@ impl RecoveringReplica<'_> {
     /// Applies every entry of the log, whether it is known to be committed or not.
     fn apply_rest(&self, replica: &ReplicaBoot) -> Result<(), RecoveryError> {
         for entries in replica.entries.chunks(ENTRIES_PER_BATCH) {
-            let detail = match self.apply(replica, entries) {
+            let error = match self.apply(replica, entries) {
                 Ok(()) => continue,
-                Err(RecoveryError::Apply(detail)) => detail,
+                Err(RecoveryError::Apply(error)) if !error.is_transient() => error,
                 Err(error) => return Err(error),
             };
             let corrupt = self.corrupt_vaults(replica, entries)?;
             if corrupt.is_empty() {
-                return Err(RecoveryError::Apply(detail));
+                return Err(RecoveryError::Apply(error));
             }
-            error!(?corrupt, detail, "skipping unapplied commands of corrupt vaults");
+            error!(?corrupt, %error, "skipping unapplied commands of corrupt vaults");
             self.apply(replica, &self.without(entries, &corrupt)?)?;
         }
         Ok(())
@@ -141,14 +143,14 @@ impl RecoveringReplica<'_> {
             let others = all.iter().filter(|vault| part.binary_search(vault).is_err());
             let entries = self.without(entries, &others.copied().collect())?;
             match self.try_apply(replica, &entries) {
-                Err(detail) if is_transient_error(&detail) => Err(RecoveryError::Apply(detail)),
+                Err(error) if error.is_transient() => Err(RecoveryError::Apply(error)),
                 tried => Ok(tried.is_err()),
             }
         })
     }
 
     /// Applies entries as a dry run, then resets the state machine's caches.
-    fn try_apply(&self, replica: &ReplicaBoot, entries: &[LogEntry]) -> Result<(), String> {
+    fn try_apply(&self, replica: &ReplicaBoot, entries: &[LogEntry]) -> Result<(), ApplyError> {
         let committed = self.recovery.committed(replica, entries);
         let (mut applier, mut output) = (self.applier.lock(), ApplyOutput::default());
         let view = StoreView::live(self.store);
@@ -167,7 +169,7 @@ impl RecoveringReplica<'_> {
     ) -> Result<Vec<LogEntry>, RecoveryError> {
         let rest = entries.iter().map(|entry| self.recovery.without(entry, vaults));
         let rest: Result<Vec<LogEntry>, DecodeError> = rest.collect();
-        rest.map_err(|error| RecoveryError::Apply(error.to_string()))
+        rest.map_err(RecoveryError::Entry)
     }
 
     /// Makes the shard's vaults reject writes until each has its recovery block.
@@ -180,8 +182,8 @@ impl RecoveringReplica<'_> {
             for &vault in vaults {
                 let row = match query::stored_row(&view, vault) {
                     Ok(row) => row,
-                    Err(error) if is_transient_error(&error.to_string()) => {
-                        return Err(error.into());
+                    Err(QueryError::Fault(fault)) if fault.is_transient() => {
+                        return Err(QueryError::Fault(fault).into());
                     }
                     // The vault is unusable regardless of its row, and must not block the others.
                     Err(error) => {

@@ -23,10 +23,12 @@ use ledger_types::limits::PAST_KEYS_MAX;
 use ledger_types::{Digest, ShardId, StateKey, VaultRef};
 use parking_lot::Mutex;
 
-use crate::corruption::{CorruptReplicas, is_transient_error};
+use crate::corruption::CorruptReplicas;
 use crate::store::Store;
 pub use store_view::StoreView;
-pub(crate) use store_view::{first_key, last_key, read_fragment, scan};
+#[cfg(test)]
+pub(crate) use store_view::first_key;
+pub(crate) use store_view::{last_key, read_fragment, scan};
 
 /// Size of the cache of state trees of earlier heights, in bytes.
 const PAST_TREES_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -58,13 +60,11 @@ impl StateReader {
 
     /// Returns the result unchanged. Reports unreadable rows as corruption, so that the replica is rebuilt.
     fn seen<T>(&self, vault: VaultRef, reply: Result<T, QueryError>) -> Result<T, QueryError> {
-        if let Err(QueryError::Fault(fault)) = &reply {
-            let detail = fault.to_string();
-            if !is_transient_error(&detail)
-                && let Some(owner) = owner_of(&self.store, vault)
-            {
-                self.corruptions.unreadable(owner, &format!("vault {vault}: {detail}"));
-            }
+        if let Err(QueryError::Fault(fault)) = &reply
+            && !fault.is_transient()
+            && let Some(owner) = owner_of(&self.store, vault)
+        {
+            self.corruptions.unreadable(owner, &format!("vault {vault}: {fault}"));
         }
         reply
     }

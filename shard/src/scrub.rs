@@ -1,25 +1,22 @@
 //! Background scrub: periodically reads all data, at a limited rate, to detect corruption.
 //!
-//! Replicas are scrubbed one at a time, so that corruption is attributed to a shard that can repair it. The scrub
-//! relies on RocksDB's checksums and does not interpret rows. It holds no database view while it sleeps.
+//! The scrub relies on RocksDB's checksums: any read of a corrupt block marks the store for replacement. Replicas are
+//! scrubbed one at a time, so that the affected ones are rebuilt if the store cannot be replaced yet. The scrub holds
+//! no database view while it sleeps.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use ledger_shard_core::rows::{
-    OwnedState, VAULT_FAMILIES, owned_rows_range, raft_shard_range, vault_range,
-};
+use ledger_shard_core::rows::{VAULT_FAMILIES, raft_shard_range, vault_range};
 use ledger_shard_core::view::Family;
 use ledger_types::ShardId;
-use tracing::{error, warn};
+use tracing::warn;
 
-use crate::Fatal;
-use crate::corruption::{CorruptReplicas, is_transient_error};
+use crate::corruption::CorruptReplicas;
 use crate::metrics::Metrics;
-use crate::reads::read_fragment;
-use crate::snapshots::owned_vaults::StoredShards;
+use crate::reads::{StoreView, read_fragment};
+use crate::snapshots::owned_vaults::{StoredShards, owned_vaults};
 use crate::store::{Store, StoreError};
-use crate::vault_blocks::{NotRepaired, VaultBlocks};
 
 /// Bytes read between two pauses.
 const CHUNK_BYTES: u64 = 256 << 10;
@@ -38,15 +35,11 @@ const BUSY_FACTOR: u32 = 8;
 /// Interval between checks for newly found corruption.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Consecutive checks with an overdue flush after which the node aborts, because its disk is not accepting writes.
-const FLUSH_MISSES_MAX: u32 = 30;
-
 /// The scrub of one store.
 pub(crate) struct Scrub<'a> {
     pub(crate) store: &'a Store,
     pub(crate) corruptions: &'a CorruptReplicas,
     pub(crate) metrics: &'a Metrics,
-    pub(crate) fatal: &'a Fatal,
     /// Scrub rate; 0 to scrub only after corruption was found.
     pub(crate) bytes_per_second: u64,
     /// Sleeps for the given time. Returns true if the node is shutting down.
@@ -61,60 +54,37 @@ struct Shutdown;
 impl Scrub<'_> {
     /// Scrubs repeatedly until the node shuts down.
     pub(crate) fn run(&self) {
-        let (mut seen, mut rebuilt, mut rested, mut misses) = (0, 0, Duration::ZERO, 0);
-        let mut are_own_rows_corrupt = false;
+        let (mut seen, mut rested) = (0, Duration::ZERO);
         while !(self.wait)(POLL_INTERVAL) {
-            misses = if self.store.is_flush_missing() { misses + 1 } else { 0 };
-            if misses > FLUSH_MISSES_MAX {
-                self.fatal.end("the database failed to flush its memtables to disk");
-            }
             rested += POLL_INTERVAL;
-            let counted = self.metrics.snapshot();
-            let found = counted.replicas_corrupt;
+            let found = self.metrics.snapshot().replicas_corrupt;
             let rate = match found > seen {
                 true => URGENT_BYTES_PER_SECOND,
                 false if rested >= SCRUB_PASS_INTERVAL => self.bytes_per_second,
                 false => 0,
             };
-            let passed = if rate > 0 {
+            if rate > 0 {
                 (seen, rested) = (found, Duration::ZERO);
-                // Node-local rows cannot be repaired, so they are reported only once.
-                self.pass(rate).and_then(|()| {
-                    are_own_rows_corrupt = are_own_rows_corrupt || self.own_rows(rate)?;
-                    Ok(())
-                })
-            } else if counted.replicas_rebuilt > rebuilt {
-                // The repair of a corrupt block may have been waiting for that rebuild.
-                self.shared_rows(URGENT_BYTES_PER_SECOND)
-            } else {
-                Ok(())
-            };
-            rebuilt = counted.replicas_rebuilt;
-            if passed.is_err() {
-                return;
+                if self.pass(rate).is_err() {
+                    return;
+                }
             }
         }
     }
 
     fn pass(&self, rate: u64) -> Result<(), Shutdown> {
-        // Without the list of shards, corruption cannot be attributed.
-        let shards = StoredShards::find(self.store).unwrap_or_default().with_state;
-        let mut rebuilt = None;
-        for shard in shards {
-            // Runs first, and after every rebuild, which may have unblocked the repair of a corrupt block.
-            let now = self.metrics.snapshot().replicas_rebuilt;
-            if rebuilt.replace(now) != Some(now) {
-                self.shared_rows(rate)?;
-            }
+        // These rows belong to no single shard, so corruption in them only marks the store. No key begins with 0xff.
+        for family in [Family::Meta, Family::Vaults] {
+            self.find_corruption(family, (Vec::new(), vec![u8::MAX]), rate)?;
+        }
+        for shard in StoredShards::find(self.store).unwrap_or_default().with_state {
             if !self.corruptions.holds(shard)
-                && let Err(error) = self.state(shard, rate)?
-                && !is_transient_error(&error)
+                && let Some(detail) = self.find_corrupt_state(shard, rate)?
             {
-                self.corruptions.unreadable(shard, &error);
+                self.corruptions.unreadable(shard, &detail);
             }
-            let log = raft_shard_range(shard);
-            if let Err(error) = self.range(Family::Raft, log, rate)?
-                && !is_transient_error(&error.to_string())
+            if let Some(error) =
+                self.find_corruption(Family::Raft, raft_shard_range(shard), rate)?
             {
                 self.corruptions.log_unreadable(shard, &error.to_string());
             }
@@ -123,100 +93,44 @@ impl Scrub<'_> {
         Ok(())
     }
 
-    /// Scrubs the column family that all shards share, and repairs its corrupt blocks. Skips those that cannot be
-    /// repaired yet.
-    fn shared_rows(&self, rate: u64) -> Result<(), Shutdown> {
-        let blocks = self.vault_blocks();
-        let (mut next, mut is_readable) = (Some(Vec::new()), true);
-        while let Some(from) = next {
-            next = match blocks.read(&from) {
-                Ok((bytes, rest)) => {
-                    self.account(bytes, rate)?;
-                    rest
-                }
-                Err(at) => match blocks.repair(&at) {
-                    Ok(()) => Some(from),
-                    Err(NotRepaired::Stopped) => return Err(Shutdown),
-                    Err(reason) => {
-                        warn!(%reason, "cannot repair corrupt vault rows yet");
-                        self.report(reason);
-                        is_readable = false;
-                        blocks.behind(&at)
-                    }
-                },
-            };
-        }
-        if is_readable {
-            self.store.replaced_tables().forget();
-        }
-        Ok(())
-    }
-
-    fn vault_blocks(&self) -> VaultBlocks<'_> {
-        VaultBlocks { store: self.store, wait: self.wait }
-    }
-
-    /// Reports the shards that must be rebuilt before a block can be repaired.
-    fn report(&self, reason: NotRepaired) {
-        let NotRepaired::Shards(shards) = reason else { return };
-        for (shard, detail) in shards {
-            if !is_transient_error(&detail) {
-                self.corruptions.unreadable(shard, &detail);
-            }
-        }
-    }
-
-    /// Scrubs the node-local rows. Logs an error and returns true if they are corrupt: no other node has a copy.
-    fn own_rows(&self, rate: u64) -> Result<bool, Shutdown> {
-        // The keys of node-local rows are text.
-        let all = (Vec::new(), vec![u8::MAX]);
-        match self.range(Family::Meta, all, rate)? {
-            Err(error) if !is_transient_error(&error.to_string()) => {
-                let advice = "replace this node's disk while all other nodes are ready";
-                error!(%error, advice, "node-local rows are corrupt; the node may fail to restart");
-                Ok(true)
-            }
-            _ => Ok(false),
-        }
-    }
-
-    /// Scrubs the state of a shard; the inner error describes the corruption. [`Scrub::shared_rows`] has read its
-    /// table, which may still be hidden by a corrupt block whose repair waits for other shards.
-    fn state(&self, shard: ShardId, rate: u64) -> Result<Result<(), String>, Shutdown> {
-        let (first, end) = owned_rows_range(shard);
-        let lines = match self.vault_blocks().lines(shard, &(first..end)) {
-            Ok(lines) => lines,
-            Err(error) => return Ok(Err(error)),
+    /// Scrubs the state of a shard, and describes the first corruption in it.
+    fn find_corrupt_state(&self, shard: ShardId, rate: u64) -> Result<Option<String>, Shutdown> {
+        let vaults = match owned_vaults(&StoreView::live(self.store), shard) {
+            Ok(vaults) => vaults,
+            Err(error) => return Ok(error.is_corruption().then(|| error.to_string())),
         };
-        let owned = lines.into_iter().filter(|(_, line)| line.state == OwnedState::Active);
-        for (vault, _) in owned {
+        for vault in vaults {
             for family in VAULT_FAMILIES {
-                if let Err(error) = self.range(family, vault_range(vault), rate)? {
-                    return Ok(Err(format!("vault {vault}: {error}")));
+                if let Some(error) = self.find_corruption(family, vault_range(vault), rate)? {
+                    return Ok(Some(format!("vault {vault}: {error}")));
                 }
             }
         }
-        Ok(Ok(()))
+        Ok(None)
     }
 
-    fn range(
+    /// Scrubs a key range up to its first corruption. After a transient error, leaves the rest to the next pass.
+    fn find_corruption(
         &self,
         family: Family,
         keys: (Vec<u8>, Vec<u8>),
         rate: u64,
-    ) -> Result<Result<(), StoreError>, Shutdown> {
+    ) -> Result<Option<StoreError>, Shutdown> {
         let (mut next, to) = (Some(keys.0), keys.1);
         while let Some(from) = next {
-            let bytes = match read_fragment(self.store, family, &from..&to, CHUNK_BYTES) {
+            match read_fragment(self.store, family, &from..&to, CHUNK_BYTES) {
                 Ok((bytes, rest)) => {
                     next = rest;
-                    bytes
+                    self.account(bytes, rate)?;
                 }
-                Err(error) => return Ok(Err(error)),
-            };
-            self.account(bytes, rate)?;
+                Err(error) if error.is_transient() => {
+                    warn!(%error, family = family.name(), "failed to scrub key range");
+                    break;
+                }
+                Err(error) => return Ok(Some(error)),
+            }
         }
-        Ok(Ok(()))
+        Ok(None)
     }
 
     /// Counts the bytes read and throttles accordingly.
@@ -250,16 +164,10 @@ mod tests {
     use std::sync::Arc;
 
     use crossbeam::channel::bounded;
-    use ledger_proof::hash;
-    use ledger_shard_core::rows::{OwnedRow, block_header_key, owned_row_key, vault_row_key};
-    use ledger_shard_core::view::StateView;
-    use ledger_types::{OwnerEpoch, VaultRef};
 
     use super::*;
-    use crate::abort_process;
-    use crate::reads::StoreView;
-    use crate::tests::corruption::{corrupt_value, corruption};
-    use crate::tests::{new_store, open_store};
+    use crate::tests::corruption::flip_first_blocks;
+    use crate::tests::new_store;
 
     const RATE: u64 = 1 << 20;
 
@@ -276,12 +184,10 @@ mod tests {
         let metrics: Arc<Metrics> = Arc::default();
         let (events, _reported) = bounded(16);
         let corruptions = CorruptReplicas::new(events, metrics.clone());
-        let fatal = abort_process();
         check(Scrub {
             store,
             corruptions: &corruptions,
             metrics: &metrics,
-            fatal: &fatal,
             bytes_per_second: 0,
             wait,
             cpu_wait_ns,
@@ -289,91 +195,20 @@ mod tests {
     }
 
     #[test]
-    fn scrub_detects_corrupt_node_local_rows() {
-        let (directory, store) = new_store();
-        let value: Vec<u8> = (0..=255).collect();
-        store.put_meta(b"node/test", &value).unwrap();
-        store.flush(&[Family::Meta]).unwrap();
-        with_scrub(&store, |scrub| {
-            assert!(matches!(scrub.own_rows(RATE), Ok(false)));
-            corruption(directory.path(), Family::Meta);
-            assert!(matches!(scrub.own_rows(RATE), Ok(true)));
-        });
-    }
-
-    /// A value that fills a block and cannot be compressed.
-    fn large(vault: VaultRef) -> Vec<u8> {
-        let part = |number: u64| {
-            let seed = [&vault.to_bytes()[..], &number.to_be_bytes()].concat();
-            hash::plain(&seed).0
-        };
-        (0..512).flat_map(part).collect()
-    }
-
-    #[test]
-    fn unrepairable_block_does_not_block_other_repairs() {
-        let vaults = [1, 2, 3].map(|vault| VaultRef::new(1, vault));
-        let [waiting, whole, gone] = vaults;
-        let (directory, store) = new_store();
-        let mut batch = store.batch(0);
-        for vault in vaults {
-            batch.put(Family::Vaults, &vault_row_key(vault), &large(vault));
+    fn scrub_detects_corruption_in_rows_of_no_shard() {
+        let cases = [(Family::Meta, true), (Family::Vaults, true), (Family::Vaults, false)];
+        for (family, is_corrupt) in cases {
+            let (directory, store) = new_store();
+            let mut batch = store.batch(0);
+            batch.put(family, &[9], &(0..=255).collect::<Vec<u8>>());
+            batch.write().unwrap();
+            store.flush(&[family]).unwrap();
+            if is_corrupt {
+                flip_first_blocks(directory.path(), family);
+            }
+            with_scrub(&store, |scrub| assert!(scrub.pass(RATE).is_ok()));
+            assert_eq!(store.corruption().is_some(), is_corrupt, "{family:?}");
         }
-        // No other row refers to the last vault, and no shard can rewrite the first one's row.
-        for vault in [waiting, whole] {
-            batch.put(Family::Blocks, &block_header_key(vault, 0), &[1]);
-        }
-        batch.write().unwrap();
-        store.flush(&[Family::Vaults]).unwrap();
-        drop(store);
-        for vault in [waiting, gone] {
-            corrupt_value(directory.path(), Family::Vaults, &large(vault)[..32]);
-        }
-        let store = open_store(directory.path());
-        with_scrub(&store, |scrub| {
-            let is_readable = |key: &[u8]| scrub.vault_blocks().read(key).is_ok();
-            assert!(!is_readable(&vault_row_key(whole)));
-            assert!(scrub.shared_rows(RATE).is_ok());
-            assert!(is_readable(&vault_row_key(whole)));
-            assert!(!is_readable(&[]));
-        });
-        let stored = |vault| StoreView::live(&store).get(Family::Vaults, &vault_row_key(vault));
-        assert!(stored(waiting).is_err());
-        assert_eq!((stored(whole).unwrap(), stored(gone).unwrap()), (Some(large(whole)), None));
-    }
-
-    #[test]
-    fn scrub_reads_rebuilt_shard_while_corrupt_block_hides_its_table() {
-        let (shard, vault) = (ShardId(3), VaultRef::new(1, 2));
-        let line = OwnedRow { owner_epoch: OwnerEpoch(1), state: OwnedState::Active }.encode();
-        let value: Vec<u8> = (0..=255).collect();
-        let (directory, store) = new_store();
-        let mut batch = store.batch(0);
-        batch.put(Family::Vaults, &vault_row_key(vault), &value);
-        for owner in [shard, ShardId(4)] {
-            batch.put(Family::Vaults, &owned_row_key(owner, vault), &line);
-        }
-        batch.put(Family::Latest, &vault_range(vault).0, &value);
-        batch.write().unwrap();
-        let families = [Family::Vaults, Family::Latest];
-        store.flush(&families).unwrap();
-        drop(store);
-        families.iter().for_each(|&family| corruption(directory.path(), family));
-
-        let store = open_store(directory.path());
-        let (first, end) = owned_rows_range(shard);
-        let mut batch = store.batch(0);
-        batch.delete_range(Family::Vaults, &first, &end);
-        batch.put(Family::Vaults, &owned_row_key(shard, vault), &line);
-        batch.write().unwrap();
-        let scanned = StoreView::live(&store).scan(Family::Vaults, &first, &end, &mut |_, _| true);
-        assert!(scanned.is_err(), "the other shard's row is in the same block");
-        with_scrub(&store, |scrub| {
-            let Ok(Err(found)) = scrub.state(shard, RATE) else {
-                panic!("expected a corrupt value")
-            };
-            assert!(found.starts_with("vault 1/2"), "{found}");
-        });
     }
 
     #[test]

@@ -3,7 +3,6 @@
 //! Snapshots are stored under `snapshots` in the data directory. None is installed before it is fully verified. The
 //! core decides when a snapshot is needed, and the node transfers the bytes.
 
-mod bad_blocks;
 mod create;
 pub(crate) mod error;
 mod files;

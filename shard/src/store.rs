@@ -3,17 +3,15 @@
 //! The store holds the database handle and the data directory's lock. It does not interpret rows; all writes go through
 //! `rows`.
 
-mod bad_block;
+mod corruption_marker;
 mod disk_space;
 mod error;
 mod identity;
 mod options;
-mod replaced_tables;
 mod retirement;
 mod rows;
 mod tips;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,18 +20,13 @@ use ledger_shard_core::disks::FreeSpaceLimits;
 use ledger_shard_core::rows::{VAULT_FAMILIES, vault_range};
 use ledger_shard_core::view::Family;
 use ledger_types::{ClusterId, StoreId, VaultRef};
-use parking_lot::Mutex;
 use rocksdb::{CompactOptions, DB, ReadOptions};
 
-use crate::corruption::is_transient_error;
-
-pub(crate) use bad_block::BadBlock;
+use corruption_marker::CorruptionMarker;
 pub use disk_space::{DiskSpace, Reserve};
-pub(crate) use error::engine;
-pub use error::{JoinError, OpenError, StoreError};
+pub use error::{JoinError, OpenError, StoreError, StoreErrorKind};
 pub use identity::{FORMAT_VERSION, NodeKeySeed};
 pub use options::StoreConfig;
-use replaced_tables::ReplacedTables;
 use rows::LogGate;
 pub(crate) use rows::StoreBatch;
 pub(crate) use tips::Tip;
@@ -55,9 +48,7 @@ const ROW_CLUSTER: &[u8] = b"store/cluster";
 pub struct Store {
     db: DB,
     log_gate: LogGate,
-    /// For each corrupt block, the vaults whose rows in it were replaced since startup.
-    replaced: Mutex<BTreeMap<bad_block::Place, BTreeSet<VaultRef>>>,
-    replaced_tables: ReplacedTables,
+    marker: CorruptionMarker,
     tips: TipCache,
     memory: options::SharedMemory,
     id: StoreId,
@@ -114,15 +105,14 @@ impl Store {
             }
             None => identity::create_key(directory)?,
         };
-        let db = options::open_database(&path, config, &memory, is_there)?;
+        let marker = CorruptionMarker::load(&path)?;
+        let db = options::open_database(&path, config, &memory, is_there, &marker)?;
         let directory = directory.to_owned();
         let (id, log_gate) = (StoreId::default(), LogGate::default());
-        let (replaced, replaced_tables) = (Mutex::default(), ReplacedTables::default());
         let mut store = Store {
             db,
             log_gate,
-            replaced,
-            replaced_tables,
+            marker,
             tips: TipCache::default(),
             memory,
             id,
@@ -192,7 +182,7 @@ impl Store {
         let Some(value) = self.meta(ROW_CLUSTER)? else { return Ok(None) };
         let detail = || "the cluster row is corrupt".to_owned();
         let id = ClusterId::from_slice(&value);
-        id.map(Some).ok_or_else(|| StoreError { doing: "read the cluster id", detail: detail() })
+        id.map(Some).ok_or_else(|| StoreError::malformed_row("read the cluster id", detail()))
     }
 
     /// Makes the store part of a cluster, durably and permanently. Joining the same cluster again is not an error.
@@ -207,7 +197,7 @@ impl Store {
     /// Reads a row of the meta column family.
     pub fn meta(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         let found = self.db.get_cf(self.family(Family::Meta), key);
-        found.map_err(|error| engine("read a meta row", error))
+        found.map_err(|error| self.classify("read a meta row", error))
     }
 
     /// Writes a row of the meta column family and syncs it. Panics on the keys reserved for the store's identity.
@@ -230,8 +220,12 @@ impl Store {
     }
 
     /// Compacts the key range of an erased vault to free its disk space immediately, instead of at the next compaction.
-    /// Blocks while the SST files are rewritten. Returns the approximate size of the rows in bytes.
+    /// Blocks while the SST files are rewritten. Returns the approximate size of the rows in bytes. Does nothing in a
+    /// corrupt store.
     pub fn reclaim(&self, vault: VaultRef) -> u64 {
+        if self.marker.is_set() {
+            return 0;
+        }
         let (from, to) = vault_range(vault);
         let mut options = CompactOptions::default();
         options.set_exclusive_manual_compaction(false);
@@ -252,58 +246,16 @@ impl Store {
         self.db.cancel_all_background_work(false);
     }
 
-    /// True while immutable memtables are waiting but no flush is running. With `paranoid_checks` off, RocksDB does not
-    /// report a failed flush.
-    pub(crate) fn is_flush_missing(&self) -> bool {
-        let number = |family, name| {
-            self.db.property_int_value_cf(self.family(family), name).ok().flatten().unwrap_or(0)
-        };
-        let waits = |family| number(family, "rocksdb.num-immutable-mem-table") > 0;
-        Family::ALL.into_iter().any(waits)
-            && number(Family::Meta, "rocksdb.num-running-flushes") == 0
-    }
-
-    /// Records that these vaults' rows in a corrupt block were replaced. Returns all vaults recorded for the block so
-    /// far.
-    pub(crate) fn replaced_in(
-        &self,
-        block: &BadBlock,
-        vaults: impl IntoIterator<Item = VaultRef>,
-    ) -> BTreeSet<VaultRef> {
-        let mut replaced = self.replaced.lock();
-        let all = replaced.entry(block.place.clone()).or_default();
-        all.extend(vaults);
-        all.clone()
-    }
-
-    /// The entries of owned tables that were replaced since the `vaults` column family was last scanned completely.
-    pub(crate) fn replaced_tables(&self) -> &ReplacedTables {
-        &self.replaced_tables
-    }
-
     /// The cache of vault rows.
     pub(crate) fn tips(&self) -> &TipCache {
         &self.tips
-    }
-
-    /// The sequence number of the last write. Every later view has at least this number.
-    pub(crate) fn last_write(&self) -> u64 {
-        self.db.latest_sequence_number()
-    }
-
-    /// True while a view older than this sequence number is open.
-    pub(crate) fn has_view_before(&self, write: u64) -> bool {
-        let name = "rocksdb.oldest-snapshot-sequence";
-        let oldest = self.db.property_int_value_cf(self.family(Family::Vaults), name);
-        // The property is 0 if no view is open.
-        !matches!(oldest, Ok(Some(oldest)) if oldest == 0 || oldest >= write)
     }
 
     /// Flushes the memtables of these column families to SST files, and waits until they are durable.
     pub(crate) fn flush(&self, families: &[Family]) -> Result<(), StoreError> {
         for &family in families {
             let flushed = self.db.flush_cf(self.family(family));
-            flushed.map_err(|error| engine("flush a column family", error))?;
+            flushed.map_err(|error| self.classify("flush a column family", error))?;
         }
         Ok(())
     }
@@ -322,17 +274,9 @@ impl Store {
         (self.memory.write_buffers.get_usage(), self.memory.cache.get_usage())
     }
 
-    /// Reads the node-local rows up front, so that their corruption produces a single, actionable error.
-    fn check_own_rows(&self) -> Result<(), OpenError> {
-        for prefix in OWN_PREFIXES {
-            match self.scan_meta(prefix, &mut |_, _| {}) {
-                Err(source) if !is_transient_error(&source.detail) => {
-                    return Err(OpenError::OwnRows { directory: self.directory.clone(), source });
-                }
-                read => read?,
-            }
-        }
-        Ok(())
+    /// Reads the node-local rows up front, so that a node never starts with only some of them.
+    fn check_own_rows(&self) -> Result<(), StoreError> {
+        OWN_PREFIXES.into_iter().try_for_each(|prefix| self.scan_meta(prefix, &mut |_, _| {}))
     }
 
     /// Determines the store's identity. The row is written first and the file last, so that a file always has its

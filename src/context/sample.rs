@@ -197,6 +197,11 @@ impl NodeValues<'_> {
             "Open streams on which this node is sending Raft snapshots.",
             |node| node.snapshots.streams_open() as f64,
         );
+        self.gauge(
+            "ledger_store_corrupt",
+            "1 if this node's store is corrupt and awaits replacement, else 0.",
+            |node| f64::from(node.reader.store_corruption().is_some()),
+        );
         self.gauge("ledger_storage_bytes", "Bytes of this node's store on disk.", |node| {
             storage_bytes(&node.config.data_dir) as f64
         });

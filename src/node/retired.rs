@@ -1,7 +1,7 @@
 //! Handles the exit and restart of a decommissioned node.
 //!
-//! This is the only code that deletes a data directory, and only if it holds no replica. A removed node that still has
-//! replicas was declared lost, and its operator must decide what happens to the data.
+//! The store is deleted only if it holds no replica. A removed node that still has replicas was declared lost, and its
+//! operator must decide what happens to the data.
 
 use std::path::Path;
 

@@ -88,6 +88,8 @@ tests:
         values: '1+0x90'
       - series: 'ledger_replica_is_corrupt{shard="2", instance="1", job="one"}'
         values: '1+0x90'
+      - series: 'ledger_store_corrupt{instance="0", job="one"}'
+        values: '1+0x90'
       - series: 'ledger_replicas_missing{instance="0", job="one"}'
         values: '1+0x90'
       - series: 'ledger_clock_skew_exceeded{instance="0", job="one"}'
@@ -105,6 +107,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="LedgerVaultsDiverged", severity="warning", job="one"}', value: 1}
           - {labels: '{alertname="LedgerConflictingCheckpoints", severity="critical", job="one"}', value: 1}
+          - {labels: '{alertname="LedgerStoreCorrupt", severity="critical", job="one"}', value: 1}
           - {labels: '{alertname="LedgerShardCorrupt", severity="critical", job="one", shard="2"}', value: 1}
           - {labels: '{alertname="LedgerReplicaMissing", severity="warning", job="one"}', value: 1}
           - {labels: '{alertname="LedgerClockSkew", severity="warning", job="one"}', value: 1}

@@ -5,15 +5,14 @@
 
 use ledger_shard_core::query::{self, QueryError};
 use ledger_shard_core::rows::{
-    OwnedRow, VAULT_FAMILIES, VaultRow, owned_row_key, split_vault_row_key, vault_range,
-    vault_rows_range,
+    OwnedRow, PromiseRow, VAULT_FAMILIES, VaultRow, owned_row_key, promise_key,
+    split_vault_row_key, vault_range, vault_rows_range,
 };
 use ledger_shard_core::view::{Family, StateView as _};
 use ledger_types::{NodeId, ReplicaId, ShardId, StateKey, VaultRef};
 
 use super::StateReader;
 use crate::boot::{self, LogEnd};
-use crate::corruption::is_transient_error;
 use crate::snapshots::SnapshotError;
 use crate::snapshots::owned_vaults::owned_vaults;
 
@@ -32,6 +31,23 @@ impl StateReader {
         let end = boot::log_end(&self.store, node, shard)?;
         let shortest = LogEnd { term: 1, index: 0, command_ns: 0 };
         Some(if self.corruptions.holds(shard) { shortest } else { end })
+    }
+
+    /// True if the replica's log was reset, and may still lack entries that the replica had acknowledged. Also true if
+    /// that cannot be determined.
+    pub fn may_have_lost_entries(&self, node: NodeId, shard: ShardId) -> bool {
+        let lost_term = match self.store.meta(&promise_key(shard)) {
+            Ok(None) => 0,
+            Ok(Some(row)) => PromiseRow::decode(&row).map_or(u64::MAX, |row| row.lost_term),
+            Err(_) => return true,
+        };
+        lost_term > 0
+            && boot::log_end(&self.store, node, shard).is_none_or(|end| end.term <= lost_term)
+    }
+
+    /// See [`crate::Store::corruption`].
+    pub fn store_corruption(&self) -> Option<&str> {
+        self.store.corruption()
     }
 
     /// See [`crate::boot::is_gone`].
@@ -56,7 +72,7 @@ impl StateReader {
         for vault in owned_vaults(&view, shard)? {
             let row = match query::stored_row(&view, vault) {
                 Ok(row) => Some(row),
-                Err(QueryError::Fault(fault)) if is_transient_error(&fault.to_string()) => {
+                Err(QueryError::Fault(fault)) if fault.is_transient() => {
                     return Err(fault.into());
                 }
                 Err(QueryError::Fault(fault)) => {
@@ -86,7 +102,7 @@ impl StateReader {
             true
         });
         match scanned {
-            Err(fault) if is_transient_error(&fault.to_string()) => Err(fault.into()),
+            Err(fault) if fault.is_transient() => Err(fault.into()),
             _ => Ok(rows),
         }
     }
@@ -95,7 +111,7 @@ impl StateReader {
     /// to a previous owner. Blocks like [`StateReader::prove`].
     pub fn is_corrupt(&self, shard: ShardId, vault: VaultRef) -> bool {
         match self.prove(vault, &[StateKey::descriptor()], None) {
-            Err(QueryError::Fault(fault)) => !is_transient_error(&fault.to_string()),
+            Err(QueryError::Fault(fault)) => !fault.is_transient(),
             _ => self.is_of_earlier_owner(shard, vault),
         }
     }

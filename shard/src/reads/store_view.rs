@@ -6,7 +6,7 @@ use ledger_proof::ReadFault;
 use ledger_shard_core::view::{Family, StateView};
 use rocksdb::{ReadOptions, Snapshot};
 
-use crate::store::{Store, StoreError, engine};
+use crate::store::{Store, StoreError};
 
 /// The rows of a store, as the state machine and readers see them.
 pub struct StoreView<'a> {
@@ -53,7 +53,7 @@ impl StateView for StoreView<'_> {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, ReadFault> {
         injected_exhaustion(family)?;
         let found = self.store.db().get_cf_opt(self.store.family(family), key, &self.options());
-        Ok(found.map_err(|error| engine("read", error))?)
+        Ok(found.map_err(|error| self.store.classify("read", error))?)
     }
 
     fn multi_get(
@@ -66,7 +66,7 @@ impl StateView for StoreView<'_> {
         let found = self.store.db();
         let found = found.batched_multi_get_cf_opt(handle, keys, is_sorted, &self.options());
         let values = found.into_iter().map(|one| one.map(|value| value.map(|row| row.to_vec())));
-        Ok(values.collect::<Result<_, _>>().map_err(|error| engine("read", error))?)
+        Ok(values.collect::<Result<_, _>>().map_err(|error| self.store.classify("read", error))?)
     }
 
     fn scan(
@@ -76,11 +76,7 @@ impl StateView for StoreView<'_> {
         to: &[u8],
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), ReadFault> {
-        let scanned = match self.snapshot {
-            Some(_) => self.store.scan(self.options(), family, from..to, visit),
-            None => scan(self.store, family, from..to, visit),
-        };
-        scanned.map_err(ReadFault::from)
+        Ok(self.store.scan(self.options(), family, from..to, visit)?)
     }
 }
 
@@ -104,13 +100,7 @@ pub(crate) fn scan(
     range: Range<&[u8]>,
     visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
 ) -> Result<(), StoreError> {
-    let view = match family {
-        // A corrupt block of these rows can be emptied only after its readers finish, and only snapshots can be
-        // counted.
-        Family::Vaults => StoreView::pinned(store),
-        _ => StoreView::live(store),
-    };
-    store.scan(view.options(), family, range, visit)
+    store.scan(ReadOptions::default(), family, range, visit)
 }
 
 /// Reads up to `bytes_max` bytes of rows to verify their checksums, bypassing the block cache. Returns the bytes read
@@ -136,6 +126,7 @@ pub(crate) fn read_fragment(
 }
 
 /// The key of a range's first row, if it has one.
+#[cfg(test)]
 pub(crate) fn first_key(
     store: &Store,
     family: Family,

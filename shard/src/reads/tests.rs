@@ -7,7 +7,7 @@ use ledger_shard_core::view::{Family, MemoryRows, RowWrite, StateView};
 use ledger_types::OwnerEpoch;
 
 use super::*;
-use crate::tests::corruption::corruption;
+use crate::tests::corruption::flip_first_blocks;
 use crate::tests::{new_store, open_store};
 
 fn row(key: &[u8], value: Option<&[u8]>) -> RowWrite {
@@ -83,7 +83,7 @@ fn corrupt_block_hides_only_vault_rows_not_rewritten() {
     }
     store.flush(&[Family::Vaults]).unwrap();
     drop(store);
-    corruption(directory.path(), Family::Vaults);
+    flip_first_blocks(directory.path(), Family::Vaults);
 
     let store = open_store(directory.path());
     store.write(&rows_of(vaults[1])).unwrap();

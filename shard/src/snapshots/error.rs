@@ -83,11 +83,13 @@ fn next_text(next: Option<(u32, u64)>) -> String {
 
 impl SnapshotError {
     /// True if the error is caused by corrupt rows in the local store.
-    pub(super) fn is_corruption(&self) -> bool {
-        matches!(
-            self,
-            SnapshotError::Corrupt { .. } | SnapshotError::Read(_) | SnapshotError::Store(_)
-        )
+    pub(crate) fn is_corruption(&self) -> bool {
+        match self {
+            SnapshotError::Corrupt { .. } => true,
+            SnapshotError::Read(fault) => !fault.is_transient(),
+            SnapshotError::Store(error) => !error.is_transient(),
+            _ => false,
+        }
     }
 
     /// Creates an error about a file, for use with `map_err`.

@@ -29,7 +29,6 @@ use ledger_types::{Digest, OwnerEpoch, ReplicaId, ShardId, VaultRef};
 use parking_lot::Mutex;
 use tracing::{error, info};
 
-use super::bad_blocks::ReplacedRows;
 use super::error::{SnapshotError, VerifyError};
 use super::files::{
     file_path, finish_key_values, incoming_directory, open_key_values, read_manifest,
@@ -206,7 +205,7 @@ impl<'a> Install<'a> {
             if is_kept(stored.as_ref(), &row, self.marker.kind) {
                 return Ok(());
             }
-            match self.later_owner_of_corrupt(&view, vault, row.owner_epoch) {
+            match self.later_owner_of_corrupt(&view, vault, row.owner_epoch)? {
                 Some(other) => plan.left.push((vault, other)),
                 None => {
                     plan.taken.insert(vault);
@@ -219,7 +218,7 @@ impl<'a> Install<'a> {
         let listed = match listed_vaults(&view, shard) {
             // This leaks the rows of vaults that the shard has released since, which are never read. Vaults that it
             // adopted after the snapshot return to the table when their first entries are reapplied.
-            Err(_) if self.replaces_all() => Vec::new(),
+            Err(error) if self.replaces_all() && error.is_corruption() => Vec::new(),
             listed => listed?,
         };
         for (vault, line) in listed {
@@ -228,7 +227,7 @@ impl<'a> Install<'a> {
             }
             // A vault without a row was partially dropped by an earlier, unfinished installation.
             let owner = owner_in(self.stored(&view, vault)?.as_ref());
-            if let Some(other) = self.later_owner_of_corrupt(&view, vault, line.owner_epoch) {
+            if let Some(other) = self.later_owner_of_corrupt(&view, vault, line.owner_epoch)? {
                 plan.left.push((vault, other));
             } else if owner.is_none_or(|(owner, _)| owner == shard) {
                 plan.dropped.insert(vault);
@@ -245,14 +244,15 @@ impl<'a> Install<'a> {
         view: &StoreView<'_>,
         vault: VaultRef,
         epoch: OwnerEpoch,
-    ) -> Option<ShardId> {
+    ) -> Result<Option<ShardId>, SnapshotError> {
         let is_corrupt = match view.get(Family::Vaults, &vault_row_key(vault)) {
             Ok(value) => value.is_some_and(|value| VaultRow::decode(&value).is_err()),
+            Err(fault) if fault.is_transient() => return Err(fault.into()),
             Err(_) => true,
         };
         let other =
             if is_corrupt { owner_besides(self.store, self.manifest.shard, vault) } else { None };
-        other.filter(|&(_, since)| since > epoch).map(|(other, _)| other)
+        Ok(other.filter(|&(_, since)| since > epoch).map(|(other, _)| other))
     }
 
     /// True if the local data is corrupt, and therefore not compared with the snapshot.
@@ -324,10 +324,6 @@ impl<'a> Install<'a> {
         family: Family,
         stop: &AtomicBool,
     ) -> Result<(), SnapshotError> {
-        if self.replaces_all() {
-            let vaults = self.plan.replaced().into_iter().collect();
-            ReplacedRows { store: self.store, vaults: &vaults, family }.empty_bad_blocks();
-        }
         self.delete_old(family)?;
         let mut batch = self.store.batch(BATCH_BYTES);
         let mut unflushed = 0;
@@ -443,7 +439,7 @@ impl<'a> Install<'a> {
         vault: VaultRef,
     ) -> Result<Option<VaultRow>, SnapshotError> {
         let value = match view.get(Family::Vaults, &vault_row_key(vault)) {
-            Err(_) if self.replaces_all() => None,
+            Err(fault) if self.replaces_all() && !fault.is_transient() => None,
             value => value?,
         };
         let Some(value) = value else { return Ok(None) };

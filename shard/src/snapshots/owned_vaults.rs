@@ -124,7 +124,7 @@ pub(super) fn owner_besides(
 }
 
 /// The vault and the value of a row of an owned table.
-pub(crate) fn split_owned_row(
+pub(super) fn split_owned_row(
     key: &[u8],
     value: &[u8],
 ) -> Result<(VaultRef, OwnedRow), DecodeError> {

@@ -1,4 +1,4 @@
-//! RocksDB tuning: maps [`StoreConfig`] to options, and opens the database even if some SST files are corrupt.
+//! RocksDB tuning: maps [`StoreConfig`] to options, and opens the database.
 
 use std::path::Path;
 
@@ -9,11 +9,18 @@ use rocksdb::{
     DBRecoveryMode, DataBlockIndexType, LogLevel, Options, WriteBufferManager,
 };
 
-use super::error::{OpenError, engine};
+use super::corruption_marker::CorruptionMarker;
+use super::error::{OpenError, StoreError};
 use super::identity::FORMAT_VERSION;
 
 const KIB: usize = 1024;
 const MIB: usize = 1024 * 1024;
+/// Maximum number of concurrent compactions; one more thread flushes. RocksDB starts the second only when level 0 backs
+/// up. With a single one, a long compaction starves the other column families until they stall writes.
+const COMPACTIONS_MAX: u8 = 2;
+/// Level-0 files of a column family at which RocksDB delays writes. A write stall also blocks the Raft log and the
+/// heartbeats, and so causes elections: it must be the last resort, well above a backlog that compaction can clear.
+const LEVEL_0_SLOWDOWN_FILES: i32 = 48;
 
 /// Memory and background work that one store may use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,15 +29,13 @@ pub struct StoreConfig {
     pub write_buffer_bytes: usize,
     /// Size of the block cache shared by all column families, in bytes.
     pub block_cache_bytes: usize,
-    /// Threads for flushes and compactions.
-    pub background_jobs: i32,
     /// Write-ahead log size in bytes above which the column families that still need its oldest file are flushed.
     pub wal_bytes_max: u64,
     /// Maximum number of open SST files.
     pub open_files_max: i32,
     /// Target size of an SST file, in bytes.
     pub table_file_bytes: u64,
-    /// Approximate number of bytes that one compaction rewrites. It needs as much free space until it is done.
+    /// Approximate number of bytes that all running compactions rewrite. They need as much free space until they end.
     pub compaction_bytes_max: u64,
     /// Disk space reserved for release when the disk is full, in bytes; `None` for a fraction of the disk.
     pub reserve_bytes: Option<u64>,
@@ -41,7 +46,6 @@ impl Default for StoreConfig {
         StoreConfig {
             write_buffer_bytes: 64 * MIB,
             block_cache_bytes: 128 * MIB,
-            background_jobs: 2,
             wal_bytes_max: 256 * MIB as u64,
             open_files_max: 4096,
             table_file_bytes: 64 * MIB as u64,
@@ -98,42 +102,32 @@ impl SharedMemory {
     }
 }
 
-/// Opens the database twice: first with `paranoid_checks`, to recover the write-ahead log safely, then without, to keep
-/// serving despite corrupt SST files. Neither mode is safe for the other purpose.
+/// Opens the database, without compactions if it is marked as corrupt. Sets the marker if opening finds corruption.
 pub(super) fn open_database(
     path: &Path,
     config: &StoreConfig,
     memory: &SharedMemory,
     is_there: bool,
+    marker: &CorruptionMarker,
 ) -> Result<DB, OpenError> {
-    let open = |corruption| {
-        let options = database(config, memory, corruption, !is_there);
-        DB::open_cf_descriptors(&options, path, families(config, memory, corruption))
+    let failed = |doing, error| {
+        let error = StoreError::classify(doing, error);
+        marker.record(&error);
+        error
     };
+    let options = database(config, memory, !is_there);
     if is_there {
-        let options = database(config, memory, CorruptionPolicy::Rejected, false);
-        reject_unknown_families(&options, path)?;
-        match open(CorruptionPolicy::Rejected) {
-            Ok(recovered) => drop(recovered),
-            // The tolerant mode then recovers the log, which has gaps only if it is corrupt as well.
-            Err(error) if is_corrupt_file(&error) => {
-                tracing::warn!(%error, "found corrupt SST file while opening the database");
-            }
-            Err(error) => return Err(engine("open", error).into()),
-        }
+        let names = DB::list_cf(&options, path);
+        reject_unknown_families(
+            &names.map_err(|error| failed("list its column families", error))?,
+        )?;
     }
-    Ok(open(CorruptionPolicy::Tolerated).map_err(|error| engine("open", error))?)
-}
-
-/// True if the corruption is in an SST file, not in the write-ahead log or the manifest.
-fn is_corrupt_file(error: &rocksdb::Error) -> bool {
-    error.kind() == rocksdb::ErrorKind::Corruption && error.as_ref().contains(".sst")
+    let opened = DB::open_cf_descriptors(&options, path, families(config, memory, marker.is_set()));
+    Ok(opened.map_err(|error| failed("open", error))?)
 }
 
 /// A newer binary may add column families; opening without them would fail with a less clear error.
-fn reject_unknown_families(options: &Options, path: &Path) -> Result<(), OpenError> {
-    let names = DB::list_cf(options, path);
-    let names = names.map_err(|error| engine("list its column families", error))?;
+fn reject_unknown_families(names: &[String]) -> Result<(), OpenError> {
     let known = |name: &String| {
         name == rocksdb::DEFAULT_COLUMN_FAMILY_NAME
             || Family::ALL.iter().any(|family| family.name() == name)
@@ -144,39 +138,21 @@ fn reject_unknown_families(options: &Options, path: &Path) -> Result<(), OpenErr
     Err(OpenError::NewerFormat { found: FORMAT_VERSION + 1, supported: FORMAT_VERSION })
 }
 
-/// How much corruption an open database tolerates.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum CorruptionPolicy {
-    /// None: log recovery stops at the first corruption instead of skipping rows. The database stops accepting writes
-    /// once a compaction reads a corrupt file, so this mode is not used for serving.
-    Rejected,
-    /// Corrupt files: reads of their rows fail, and everything else continues. RocksDB would also continue after a
-    /// failed write-ahead log write, which [`super::rows::LogGate`] prevents.
-    Tolerated,
-}
-
 /// Options of the database as a whole.
 ///
 /// All column families share one write-ahead log, so that point-in-time recovery yields a consistent prefix of history.
 /// Log files are not recycled: RocksDB's sources still mention a recovery gap when recycling is combined with
 /// point-in-time recovery.
-fn database(
-    config: &StoreConfig,
-    memory: &SharedMemory,
-    corruption: CorruptionPolicy,
-    is_new: bool,
-) -> Options {
+fn database(config: &StoreConfig, memory: &SharedMemory, is_new: bool) -> Options {
     // Rows written without the log are flushed explicitly, and a failing flush would keep a store from closing.
-    // A file with an emptied block has fewer rows than its properties record, and would never be compacted.
     let mut options = Options::default()
-        .get_options_from_string(
-            "avoid_flush_during_shutdown=true;compaction_verify_record_count=false",
-        )
-        .expect("RocksDB supports these options");
+        .get_options_from_string("avoid_flush_during_shutdown=true")
+        .expect("RocksDB supports this option");
     options.create_if_missing(is_new);
     options.create_missing_column_families(true);
     options.set_error_if_exists(false);
-    options.set_paranoid_checks(corruption == CorruptionPolicy::Rejected);
+    // After a failed flush or compaction, RocksDB then rejects all writes, which stops the node.
+    options.set_paranoid_checks(true);
     options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
     options.set_track_and_verify_wals_in_manifest(true);
     options.set_recycle_log_file_num(0);
@@ -185,7 +161,7 @@ fn database(
     options.set_unordered_write(false);
     options.set_max_total_wal_size(config.wal_bytes_max);
     options.set_write_buffer_manager(&memory.write_buffers);
-    options.set_max_background_jobs(config.background_jobs);
+    options.set_max_background_jobs(1 + i32::from(COMPACTIONS_MAX));
     options.set_max_subcompactions(1);
     options.set_avoid_unnecessary_blocking_io(true);
     options.set_bytes_per_sync(MIB as u64);
@@ -204,12 +180,11 @@ fn database(
 fn families(
     config: &StoreConfig,
     memory: &SharedMemory,
-    corruption: CorruptionPolicy,
+    is_corrupt: bool,
 ) -> Vec<ColumnFamilyDescriptor> {
     let descriptor = |family: Family| {
         let mut options = family_options(family, config, memory);
-        // Compactions could hit a corrupt file, which this mode does not tolerate.
-        options.set_disable_auto_compactions(corruption == CorruptionPolicy::Rejected);
+        options.set_disable_auto_compactions(is_corrupt);
         ColumnFamilyDescriptor::new(family.name(), options)
     };
     Family::ALL.into_iter().map(descriptor).collect()
@@ -223,13 +198,13 @@ fn family_options(family: Family, config: &StoreConfig, memory: &SharedMemory) -
     options.set_level_compaction_dynamic_level_bytes(true);
     options.set_target_file_size_base(config.table_file_bytes);
     options.set_max_bytes_for_level_base(4 * config.table_file_bytes);
-    options.set_max_compaction_bytes(config.compaction_bytes_max);
+    options.set_max_compaction_bytes(config.compaction_bytes_max / u64::from(COMPACTIONS_MAX));
     // Logs, blocks and superseded records are written once, in key order within their shard or vault: merging their
     // files early costs writes and saves no reads.
     let files = if is_append_only(family) { 12 } else { 4 };
     options.set_level_zero_file_num_compaction_trigger(files);
-    options.set_level_zero_slowdown_writes_trigger(4 * files);
-    options.set_level_zero_stop_writes_trigger(8 * files);
+    options.set_level_zero_slowdown_writes_trigger(LEVEL_0_SLOWDOWN_FILES);
+    options.set_level_zero_stop_writes_trigger(2 * LEVEL_0_SLOWDOWN_FILES);
     // Upper levels are rewritten soon, and the last one has nine tenths of the data. Log entries never live long.
     options.set_compression_type(DBCompressionType::None);
     if family != Family::Raft {

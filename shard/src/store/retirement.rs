@@ -1,11 +1,13 @@
 //! Crash-safe deletion of a store that its cluster no longer needs, so that the data directory can be reused.
 //!
 //! Renaming the database is the commit point: after that, the next startup finishes the deletion. The caller must
-//! ensure that the store has no replicas.
+//! ensure that no shard needs the store.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::Path;
+
+use ledger_types::StoreId;
 
 use super::identity::{IDENTITY_FILE, KEY_FILE, lock};
 use super::{DATABASE_DIRECTORY, OpenError, Store};
@@ -18,13 +20,28 @@ impl Store {
     /// and no process may have it open.
     pub fn retire(directory: &Path) -> Result<(), OpenError> {
         let _lock = lock(directory)?;
-        let (database, retired) =
-            (directory.join(DATABASE_DIRECTORY), directory.join(RETIRED_DIRECTORY));
-        let renamed =
-            fs::rename(&database, &retired).and_then(|()| File::open(directory)?.sync_all());
-        renamed.map_err(|source| OpenError::file("rename", &database, source))?;
-        finish(directory)
+        delete(directory)
     }
+
+    /// Deletes the corrupt store `id` with all its replicas, like [`Store::retire`]. Errors if the directory holds
+    /// another store, or one that is not marked as corrupt.
+    pub fn discard_corrupt(directory: &Path, id: StoreId) -> Result<(), OpenError> {
+        let _lock = lock(directory)?;
+        if Store::find_corrupt(directory)? != Some(id) {
+            let (directory, detail) = (directory.to_owned(), "it is not the corrupt store");
+            return Err(OpenError::Mismatch { directory, detail });
+        }
+        delete(directory)
+    }
+}
+
+/// The caller must hold the directory's lock.
+fn delete(directory: &Path) -> Result<(), OpenError> {
+    let (database, retired) =
+        (directory.join(DATABASE_DIRECTORY), directory.join(RETIRED_DIRECTORY));
+    let renamed = fs::rename(&database, &retired).and_then(|()| File::open(directory)?.sync_all());
+    renamed.map_err(|source| OpenError::file("rename", &database, source))?;
+    finish(directory)
 }
 
 /// Finishes an interrupted deletion. The caller must hold the directory's lock.

@@ -5,16 +5,14 @@
 
 use std::ops::Range;
 
-use ledger_shard_core::rows::{
-    VAULT_FAMILIES, split_owned_row_key, split_vault_row_key, vault_range,
-};
+use ledger_shard_core::rows::{VAULT_FAMILIES, split_vault_row_key, vault_range};
 use ledger_shard_core::view::{Family, RowWrite};
 use ledger_types::VaultRef;
 use parking_lot::Mutex;
 use rocksdb::{ColumnFamily, DB, ReadOptions, WriteBatch, WriteOptions};
 
 use super::Store;
-use super::error::{StoreError, engine};
+use super::error::{StoreError, StoreErrorKind};
 use super::tips::{Tip, TipChanges};
 
 impl Store {
@@ -26,8 +24,6 @@ impl Store {
             families,
             batch: WriteBatch::with_capacity_bytes(bytes + 64),
             has_ranges: false,
-            replaced_tables: Vec::new(),
-            table_lines: Vec::new(),
             tips: TipChanges::default(),
         }
     }
@@ -83,7 +79,7 @@ impl Store {
             }
             rows.next();
         }
-        rows.status().map_err(|error| engine("scan", error))
+        rows.status().map_err(|error| self.classify("scan", error))
     }
 
     /// Makes everything written so far durable.
@@ -93,33 +89,8 @@ impl Store {
             fail::fail_point!("store::sync");
             fail::fail_point!("sabotage::unsynced_ack", |_| Ok(()));
         }
-        self.log_gate.sync(|| self.db.flush_wal(true))
-    }
-
-    /// Atomically replaces the rows `from <= key < to` of the `vaults` column family with those that `rows` returns.
-    /// Other writers are blocked meanwhile, so `rows` sees the latest values; it must not write. If it fails, nothing
-    /// changes.
-    pub(crate) fn rewrite_vault_rows<E: From<StoreError>>(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        rows: impl FnOnce() -> Result<Vec<(Vec<u8>, Vec<u8>)>, E>,
-    ) -> Result<(), E> {
-        let (family, mut failed) = (self.family(Family::Vaults), None);
-        self.log_gate.write(|| {
-            let mut batch = WriteBatch::default();
-            batch.delete_range_cf(family, from, to);
-            match rows() {
-                Ok(rows) => rows.iter().for_each(|(key, value)| batch.put_cf(family, key, value)),
-                Err(error) => {
-                    failed = Some(error);
-                    return Ok(());
-                }
-            }
-            let changes = TipChanges { has_range: true, ..TipChanges::default() };
-            self.tips.write_through(changes, || self.db.write_opt(batch, &WriteOptions::default()))
-        })?;
-        failed.map_or(Ok(()), Err)
+        self.log_gate
+            .sync(|| self.db.flush_wal(true).map_err(|error| self.classify("sync the WAL", error)))
     }
 
     /// Writes rows in one batch and syncs it.
@@ -134,7 +105,9 @@ impl Store {
         }
         let mut options = WriteOptions::default();
         options.set_sync(true);
-        self.log_gate.write(|| self.db.write_opt(batch, &options))
+        self.log_gate.write(|| {
+            self.db.write_opt(batch, &options).map_err(|error| self.classify("write", error))
+        })
     }
 }
 
@@ -155,19 +128,11 @@ pub(crate) struct StoreBatch<'a> {
     families: [&'a ColumnFamily; Family::ALL.len()],
     batch: WriteBatch,
     has_ranges: bool,
-    /// The first key of each owned table that is replaced as a whole. No other range of the `vaults` column family is
-    /// deleted.
-    replaced_tables: Vec<Vec<u8>>,
-    /// The keys of the owned table entries that are written.
-    table_lines: Vec<Vec<u8>>,
     tips: TipChanges,
 }
 
 impl StoreBatch<'_> {
     pub(crate) fn put(&mut self, family: Family, key: &[u8], value: &[u8]) {
-        if family == Family::Vaults && split_owned_row_key(key).is_some() {
-            self.table_lines.push(key.to_vec());
-        }
         self.note_tip(family, key, Some(value));
         self.batch.put_cf(self.families[family as usize], key, value);
     }
@@ -189,7 +154,6 @@ impl StoreBatch<'_> {
     pub(crate) fn delete_range(&mut self, family: Family, from: &[u8], to: &[u8]) {
         self.has_ranges = true;
         if family == Family::Vaults {
-            self.replaced_tables.push(from.to_vec());
             self.tips.has_range = true;
         }
         self.batch.delete_range_cf(self.families[family as usize], from, to);
@@ -221,11 +185,6 @@ impl StoreBatch<'_> {
         }
     }
 
-    /// True if the batch changes an owned table. Rare: only creating, moving or deleting a vault does.
-    fn changes_tables(&self) -> bool {
-        !self.replaced_tables.is_empty() || !self.table_lines.is_empty()
-    }
-
     /// Writes the batch without a sync and returns its size in bytes.
     pub(crate) fn write(self) -> Result<u64, StoreError> {
         let bytes = self.batch.size_in_bytes() as u64;
@@ -236,32 +195,28 @@ impl StoreBatch<'_> {
             options.set_memtable_insert_hint_per_batch(!self.has_ranges);
             #[cfg(feature = "failpoints")]
             options.disable_wal(is_sabotaged());
-            let changes_tables = self.changes_tables();
-            let StoreBatch { store, batch, replaced_tables, table_lines, tips, .. } = self;
+            let StoreBatch { store, batch, tips, .. } = self;
             store.log_gate.write(|| {
-                store.tips.write_through(tips, || store.db.write_opt(batch, &options))?;
-                if changes_tables {
-                    store.replaced_tables.add(replaced_tables, table_lines);
-                }
-                Ok(())
+                let written =
+                    store.tips.write_through(tips, || store.db.write_opt(batch, &options));
+                written.map_err(|error| store.classify("write", error))
             })?;
         }
         Ok(bytes)
     }
 
     /// Writes the batch at low priority, bypassing the write-ahead log: a crash loses it unless its column families
-    /// were flushed. Not for the `vaults` column family: see [`Store::rewrite_vault_rows`].
+    /// were flushed. Not for the `vaults` column family, whose rows are cached.
     pub(crate) fn write_unlogged(self) -> Result<(), StoreError> {
         if self.batch.is_empty() {
             return Ok(());
         }
-        let has_vault_rows = self.changes_tables() || !self.tips.is_empty();
-        assert!(!has_vault_rows, "rows of the vaults column family must not bypass the WAL");
+        assert!(self.tips.is_empty(), "vault rows must not bypass the WAL");
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         options.set_low_pri(true);
         let written = self.store.db.write_opt(self.batch, &options);
-        written.map_err(|error| engine("write without the WAL", error))
+        written.map_err(|error| self.store.classify("write without the WAL", error))
     }
 }
 
@@ -278,25 +233,25 @@ impl LogGate {
     /// Writes to the log, one at a time.
     pub(super) fn write(
         &self,
-        write: impl FnOnce() -> Result<(), rocksdb::Error>,
+        write: impl FnOnce() -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         let mut has_failed = self.has_failed.lock();
         reject_after(*has_failed)?;
         let written = write();
         *has_failed = written.is_err();
-        written.map_err(|error| engine("write", error))
+        written
     }
 
     /// Syncs the log, one at a time.
     pub(super) fn sync(
         &self,
-        sync: impl FnOnce() -> Result<(), rocksdb::Error>,
+        sync: impl FnOnce() -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         let _only = self.syncing.lock();
         reject_after(*self.has_failed.lock())?;
         let synced = sync();
         *self.has_failed.lock() |= synced.is_err();
-        synced.map_err(|error| engine("sync the WAL", error))?;
+        synced?;
         // A concurrent write that failed may have left a gap before the data that this sync was to make durable.
         reject_after(*self.has_failed.lock())
     }
@@ -307,7 +262,7 @@ fn reject_after(has_failed: bool) -> Result<(), StoreError> {
         false => Ok(()),
         true => {
             let detail = "an earlier WAL write or sync failed".to_owned();
-            Err(StoreError { doing: "write or sync", detail })
+            Err(StoreError { doing: "write or sync", kind: StoreErrorKind::Transient, detail })
         }
     }
 }
@@ -316,8 +271,9 @@ fn reject_after(has_failed: bool) -> Result<(), StoreError> {
 mod tests {
     use super::*;
 
-    fn failed() -> Result<(), rocksdb::Error> {
-        DB::open_default("/dev/null/nowhere").map(drop)
+    fn failed() -> Result<(), StoreError> {
+        let opened = DB::open_default("/dev/null/nowhere");
+        opened.map(drop).map_err(|error| StoreError::classify("open", error))
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ledger_meta::controllers::quorum::is_majority;
 use ledger_proof::system_entity::NodeEntity;
 use ledger_proto::convert::peers;
 use ledger_proto::internal::peer_client::PeerClient;
@@ -25,7 +26,7 @@ use crate::membership::proof::{Purpose, Statement, draw_challenge};
 use crate::membership::record::Voter;
 use crate::membership::{
     GenesisPromise, InitialMember, MESSAGE_BYTES_MAX, Membership, PeerResolver, PeerState,
-    is_majority, still_alive_timeout, wire_initial_member,
+    still_alive_timeout, wire_initial_member,
 };
 use crate::transport::channels::endpoint;
 use crate::transport::send_handshake;
@@ -390,7 +391,7 @@ impl PeerResolver for VoterResolver {
 }
 
 /// Resolves a host name. Returns no addresses if the name does not resolve yet.
-async fn resolve(service: &str) -> Vec<String> {
+pub(crate) async fn resolve(service: &str) -> Vec<String> {
     match timeout(PROBE_TIMEOUT, tokio::net::lookup_host(service.to_owned())).await {
         Ok(Ok(found)) => found.map(|address| address.to_string()).collect(),
         Ok(Err(error)) => {

@@ -36,6 +36,18 @@ pub enum ApplyFault {
     System(#[from] SystemFault),
 }
 
+impl ApplyFault {
+    /// True if a read failed although the stored state may be intact, so that the entries can be applied again.
+    pub fn is_transient(&self) -> bool {
+        match self {
+            ApplyFault::Read(fault) | ApplyFault::System(SystemFault::Read(fault)) => {
+                fault.is_transient()
+            }
+            _ => false,
+        }
+    }
+}
+
 /// A result and the command it belongs to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CommandReply {
