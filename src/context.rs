@@ -27,6 +27,7 @@ use crate::cluster::planner::ClusterPlanner;
 use crate::cluster::planner::reporter::Reporter;
 use crate::cluster::redundancy::Redundancy;
 use crate::config::Config;
+use crate::control::Runner;
 use crate::error::Failure;
 use crate::lifecycle::readiness::Readiness;
 use crate::limits::admission::Admission;
@@ -130,6 +131,8 @@ pub struct NodeContext {
     pub forwarding: Arc<ForwardingProofs>,
     /// Planner that assigns replicas and leaders to nodes while this node leads `_system`.
     pub planner: Arc<ClusterPlanner>,
+    /// Runs the controllers, and the control-plane operations of handlers.
+    pub control: Arc<Runner>,
     /// Sends this node's status reports to the leader of `_system`.
     pub reporter: Arc<Reporter>,
     /// Per-namespace admission control.

@@ -8,6 +8,7 @@ pub mod background;
 pub mod cluster;
 pub mod config;
 pub mod context;
+pub mod control;
 pub mod error;
 pub mod http;
 pub mod lifecycle;

@@ -21,4 +21,4 @@ pub use services::{
     MESSAGE_BYTES_MAX, Membership, MetadataService, PROTOCOL_VERSION, PeerResolver,
 };
 pub use state::{LocalNode, NodeIdentity, NodeMembership, PeerServices, PeerState};
-pub(crate) use state::{gone_after, is_majority, still_alive_timeout, wire_initial_member};
+pub(crate) use state::{gone_after, still_alive_timeout, wire_initial_member};

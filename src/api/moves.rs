@@ -10,6 +10,7 @@ use std::time::Duration;
 use ledger_meta::commands::vault_move::VAULTS_PER_MOVE_MAX;
 use ledger_meta::commands::{BeginVaultMove, CloseShard, CreateSibling};
 use ledger_meta::commands::{SystemCommand, SystemRejection, SystemResult};
+use ledger_meta::controllers::vault_move::{self, MoveError, MoveOutcome};
 use ledger_meta::planner::PlanBlocker;
 use ledger_proto::convert::ids;
 use ledger_proto::v1::vault_move_service_server::VaultMoveService;
@@ -21,7 +22,6 @@ use tonic::{Request, Response, Status};
 use super::reads::read::blocking;
 use super::service::Api;
 use crate::cluster::commands::propose_system;
-use crate::cluster::vault_move::{self, MoveError, MoveOutcome};
 use crate::error::Failure;
 use crate::routing::Call;
 
@@ -75,7 +75,7 @@ impl VaultMoveService for Api {
                 }
                 Err(blocker) => (None, blocker),
             };
-            Ok(v1::CreateSiblingShardResponse { shard_id, blocker })
+            Ok(v1::CreateSiblingShardResponse { shard_id, obstacle: blocker })
         };
         Ok(call.serve(method::CREATE_SIBLING_SHARD, VaultRef::SYSTEM, message, local).await?)
     }
@@ -88,7 +88,7 @@ impl VaultMoveService for Api {
         let command = CloseShard { shard: named_shard(message.shard_id)? };
         let local = async |_| {
             let blocker = close(&call, &SystemCommand::CloseShard(command)).await?;
-            Ok(v1::RemoveShardResponse { blocker })
+            Ok(v1::RemoveShardResponse { obstacle: blocker })
         };
         Ok(call.serve(method::REMOVE_SHARD, VaultRef::SYSTEM, message, local).await?)
     }
@@ -168,14 +168,19 @@ impl Wanted {
         if relocation::is_needed(call, source, self.shard) {
             return relocation::begin(call, self, source, vaults, first_epoch).await;
         }
-        let (target, access) = (self.shard, &call.context.signing.access);
+        let (target, pause_max, control) = (self.shard, self.pause_max, &call.context.control);
         let begin = BeginVaultMove { source, target, vaults };
         let time_max = call.deadline.check()?.min(MOVE_TIMEOUT);
         let moved = match self.dry_run {
-            true => vault_move::rehearse(access, &begin, self.pause_max)
+            true => control
+                .execute(move |cx| vault_move::rehearse(cx, &begin, pause_max))
                 .await
                 .map(|duration| MoveOutcome { owner: source, owner_epoch: first_epoch, duration }),
-            false => vault_move::move_vaults(access, begin, self.pause_max, time_max).await,
+            false => {
+                control
+                    .execute(move |cx| vault_move::move_vaults(cx, &begin, pause_max, time_max))
+                    .await
+            }
         };
         match moved {
             Ok(MoveOutcome { owner, owner_epoch, duration }) => {
@@ -220,7 +225,7 @@ fn move_response(
     let duration_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let shard_id = Some(wire_shard(shard));
     let (owner_epoch, steps) = (owner_epoch.0, Vec::new());
-    v1::MoveVaultsResponse { shard_id, owner_epoch, duration_ms, blocker, steps }
+    v1::MoveVaultsResponse { shard_id, owner_epoch, duration_ms, obstacle: blocker, steps }
 }
 
 /// A page of a shard's vaults. Only a node with a replica of `_system` knows all of them.

@@ -3,21 +3,17 @@
 //! The links form a chain of trust that starts at the initial members. A node without a replica of `_system` follows
 //! the chain to find the current voters, as clients do. It cannot rely on a peer's copy of the metadata, because a
 //! quorum of these voters can stop the node permanently.
-//!
-//! A link is verified before it is stored, because a broken chain can never be repaired once the voters' keys are gone.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ledger_meta::commands::FIRST_BUNDLE;
 use ledger_proof::bundle_link::follow_link;
-use ledger_proof::system_entity::{bundle_key, bundle_link_key};
+use ledger_proof::system_entity::bundle_key;
 use ledger_proof::{DecodeError, TrustBundle, VerifiedRead, VerifyError};
 use ledger_proto::v1;
 use ledger_proto::v1::ledger_client::LedgerClient;
 use ledger_router::Directory;
-use ledger_shard::{QueryError, StateReader};
 use ledger_types::VaultRef;
 use thiserror::Error;
 use tonic::{Request, Status};
@@ -40,8 +36,6 @@ const RETRY_PAUSE: Duration = Duration::from_secs(10);
 #[derive(Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum BundleLinkError {
-    #[error("failed to read metadata: {0}")]
-    Rows(#[from] QueryError),
     #[error("trust bundle {sequence} or its predecessor does not exist")]
     NoBundle { sequence: u64 },
     /// A bundle or the link is malformed.
@@ -58,38 +52,9 @@ pub enum BundleLinkError {
     NoListener,
 }
 
-/// The first bundle in the local replica that needs a link but has none; `None` if the chain is complete.
-pub fn first_unlinked(reader: &StateReader) -> Result<Option<u64>, QueryError> {
-    for sequence in FIRST_BUNDLE + 1.. {
-        if reader.entity(VaultRef::SYSTEM, &bundle_key(sequence))?.is_none() {
-            break;
-        }
-        if reader.entity(VaultRef::SYSTEM, &bundle_link_key(sequence))?.is_none() {
-            return Ok(Some(sequence));
-        }
-    }
-    Ok(None)
-}
-
-/// Checks that a client that trusts the previous bundle can follow the link to this one without user consent.
-pub fn check_link(reader: &StateReader, sequence: u64, link: &[u8]) -> Result<(), BundleLinkError> {
-    let no_bundle = BundleLinkError::NoBundle { sequence };
-    let Some(before) = sequence.checked_sub(1) else { return Err(no_bundle) };
-    let bundle = |number| -> Result<Option<TrustBundle>, BundleLinkError> {
-        let found = reader.entity(VaultRef::SYSTEM, &bundle_key(number))?;
-        Ok(found.map(|entity| TrustBundle::decode(&entity.value)).transpose()?)
-    };
-    let (Some(before), Some(expected)) = (bundle(before)?, bundle(sequence)?) else {
-        return Err(no_bundle);
-    };
-    let link = VerifiedRead::decode(link)?;
-    let next = follow_link(&before, &link)?;
-    if next == expected { Ok(()) } else { Err(BundleLinkError::OtherBundle { sequence }) }
-}
-
 /// Proves a stored bundle under a new signed checkpoint of this node, which must lead `_system`. The proof is requested
 /// from the node's own listener, as a client would, so that there is only one signing path.
-pub async fn make_link(
+pub async fn prove_bundle(
     access: &ClusterAccess,
     listen_addr: SocketAddr,
     sequence: u64,
@@ -97,9 +62,7 @@ pub async fn make_link(
     let (listener, advertised) = (own_listener(listen_addr), &access.identity.advertise_addr);
     let channel = access.channels.channel_as(&listener.to_string(), advertised);
     let channel = channel.ok_or(BundleLinkError::NoListener)?;
-    let link = prove(channel, bundle_key(sequence)).await?;
-    check_link(&access.reader, sequence, &link)?;
-    Ok(link)
+    prove(channel, bundle_key(sequence)).await
 }
 
 /// Requests an entity of `_system` with a signed proof from a node. The caller must verify the signatures.

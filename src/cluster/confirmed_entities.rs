@@ -15,7 +15,7 @@ const CONFIRMED_MAX: usize = 4_096;
 /// Metadata values that a quorum of `_system` has confirmed.
 pub struct ConfirmedEntities {
     /// The cluster's genesis. Its initial members are the root of trust for all later voters.
-    pub(super) genesis: GenesisPromise,
+    pub genesis: GenesisPromise,
     /// The newest verified trust bundle, fetched on demand. Locked during a confirmation, so that concurrent callers do
     /// not send duplicate requests.
     pub(super) voters: tokio::sync::Mutex<Option<TrustBundle>>,

@@ -53,13 +53,13 @@ impl Redundancy {
 }
 
 /// The cluster's replication factor. `None` before the cluster is bootstrapped.
-pub(super) fn replication_factor(reader: &StateReader) -> Option<usize> {
+fn replication_factor(reader: &StateReader) -> Option<usize> {
     let factor = usize::try_from(cluster_setting(reader, REPLICATION_FACTOR_KEY)?).ok()?;
     Some(factor.clamp(1, REPLICATION_FACTOR_MAX))
 }
 
 /// A setting in this node's replica of `_system`. `None` if it is absent or unreadable.
-pub(super) fn cluster_setting(reader: &StateReader, key: &str) -> Option<u64> {
+fn cluster_setting(reader: &StateReader, key: &str) -> Option<u64> {
     let entity = reader.entity(VaultRef::SYSTEM, key).ok()??;
     Some(SettingEntity::decode(&entity.value).ok()?.value)
 }

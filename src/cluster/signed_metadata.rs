@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use ledger_meta::controllers::quorum::is_majority;
 use ledger_proof::bundle_link::system_entity;
 use ledger_proof::{TrustBundle, VerifiedRead};
 use ledger_proto::v1;
@@ -18,7 +19,7 @@ use tracing::debug;
 use super::bundle_link::{BundleLinkError, follow_at, prove};
 use super::majority::majority_agrees;
 use super::{ClusterAccess, ConfirmedEntities};
-use crate::membership::{GenesisPromise, is_majority};
+use crate::membership::GenesisPromise;
 
 /// Maximum number of members that are queried.
 const MEMBERS_REQUESTED_MAX: usize = 15;
@@ -39,6 +40,10 @@ impl ClusterAccess {
             && let Ok(Some(entity)) = self.reader.entity(VaultRef::SYSTEM, key)
             && entity.value == value
         {
+            return true;
+        }
+        // Checked before the lock as well, so that a known value does not wait for the confirmation of another.
+        if self.confirmed.knows(key, value) {
             return true;
         }
         let ConfirmedEntities { genesis, voters, .. } = &*self.confirmed;

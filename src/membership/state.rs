@@ -43,7 +43,7 @@ pub use identity::{LocalNode, NodeIdentity, NodeMembership};
 use live::LiveStores;
 pub(crate) use live::gone_after;
 use rejections::Rejections;
-pub(crate) use rejections::{is_majority, still_alive_timeout};
+pub(crate) use rejections::still_alive_timeout;
 
 /// What the internal service needs once bootstrap has finished.
 #[derive(Clone)]

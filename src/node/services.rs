@@ -32,12 +32,11 @@ use crate::cluster::directory::{
 };
 use crate::cluster::planner::ClusterPlanner;
 use crate::cluster::planner::reporter::Reporter;
-use crate::cluster::reconciler::Reconciler;
 use crate::cluster::{ClusterAccess, ConfirmedEntities, feature_level};
 use crate::config::Config;
 use crate::context::NodeContext;
+use crate::control::{LocalNode, Runner, controller_settings};
 use crate::lifecycle::log_output;
-use crate::lifecycle::tasks::keep_running;
 use crate::limits::admission::Admission;
 use crate::membership::{
     FrameSink, GenesisPromise, GenesisResolver, NodeMembership, PeerResolver, PeerServices,
@@ -182,9 +181,7 @@ impl NodeParts {
         let context = Arc::new(self.context(&access, &followers, fetcher, snapshots)?);
         let addresses = known_addresses(&established.genesis, peers)?;
         let mut tasks = Vec::from(follow_cluster(&access, peers, source, addresses));
-        let genesis = established.genesis.clone();
-        tasks.extend(run_services(&self, &access, &followers, &context, &genesis));
-        tasks.push(self.reconcile(access, genesis));
+        tasks.extend(run_services(&self, &access, &followers, &context, &established.genesis));
         Ok(RunningNode { context, driver, transport, tasks })
     }
 
@@ -202,6 +199,14 @@ impl NodeParts {
         // Authorization can only be enabled in a cluster with a join secret.
         let was_away = !is_bootstrapping && !self.peers.local().credentials.lacks_join_secret();
         Ok(if was_away { directory.of_returned() } else { directory })
+    }
+
+    /// Creates the runner of the controllers.
+    fn runner(&self, access: &ClusterAccess, planner: Arc<ClusterPlanner>) -> Runner {
+        let settings = controller_settings(&self.config, &access.confirmed.genesis);
+        let (store, peers) = (self.store.clone(), self.peers.clone());
+        let node = LocalNode { access: access.clone(), store, peers, planner };
+        Runner::new(node, self.config.listen_addr, settings)
     }
 
     /// Creates the services that handlers use.
@@ -232,6 +237,7 @@ impl NodeParts {
         };
         let planner = ClusterPlanner::new(access, config.node_lost_after, config.split_writes);
         let planner = Arc::new(planner);
+        let control = self.runner(access, planner.clone());
         let store = self.store.clone();
         let reporter = Reporter::new(access, planner.clone(), store, fetcher.clone());
         let ClusterAccess { identity, shards, reader, directory, leaders, channels, .. } =
@@ -246,6 +252,7 @@ impl NodeParts {
             leaders,
             channels,
             planner,
+            control: Arc::new(control),
             reporter: Arc::new(reporter),
             admission: Admission::new(config.namespace_operations_per_second),
             blocks: feed.clone(),
@@ -264,14 +271,6 @@ impl NodeParts {
             started: Instant::now(),
             draining: AtomicBool::new(false),
         })
-    }
-
-    /// Starts the reconciler, which applies the metadata to local replicas and, on the leader of `_system`, to the
-    /// cluster.
-    fn reconcile(self, access: ClusterAccess, genesis: GenesisPromise) -> JoinHandle<()> {
-        let NodeParts { config, store, peers, .. } = self;
-        let reconciler = Arc::new(Reconciler { access, config, store, peers, genesis });
-        keep_running("reconciler", move || reconciler.clone().run())
     }
 }
 
@@ -360,7 +359,6 @@ fn driver_config(config: &Config) -> DriverConfig {
             known_level: feature_level::known(),
             ..ApplyConfig::default()
         },
-        mode: config.driver_mode,
         apply_threads: config.apply_threads,
         scrub_bytes_per_second: config.scrub_bytes_per_second,
         ..DriverConfig::default()

@@ -15,13 +15,9 @@ use crate::background::expiry::Expiry;
 use crate::background::purge::Purger;
 use crate::cluster::bootstrap::{BootstrapSettings, keep_registered};
 use crate::cluster::directory::{LocalSource, follow, resolve_unknown_peers};
-use crate::cluster::planner::ClusterPlanner;
-use crate::cluster::reconciler::removed_replicas::RemovedReplicas;
-use crate::cluster::{
-    ClusterAccess, bundle_link, feature_level, quorum_recovery, released_vaults, relocations,
-    vault_move,
-};
+use crate::cluster::{ClusterAccess, bundle_link, feature_level, own_record};
 use crate::context::NodeContext;
+use crate::control::Runner;
 use crate::lifecycle::readiness::ReadinessCheck;
 use crate::lifecycle::tasks::keep_running;
 use crate::membership::{GenesisPromise, PeerState};
@@ -59,7 +55,7 @@ pub(super) fn run_services(
     followers: &BlockFollowers,
     context: &NodeContext,
     genesis: &GenesisPromise,
-) -> [JoinHandle<()>; 18] {
+) -> [JoinHandle<()>; 14] {
     let cluster = || access.clone();
     let settings = BootstrapSettings::new(peer_source(config), None);
     let tick = Duration::from_millis(config.tick_ms);
@@ -99,17 +95,16 @@ pub(super) fn run_services(
         run("feature-level", (cluster(), peers.clone()), |(access, peers)| {
             feature_level::run(access, peers)
         }),
-        run("released-vaults", cluster(), released_vaults::run),
-        run("vault moves", cluster(), vault_move::run),
-        run("quorum-recovery", cluster(), move |access| quorum_recovery::run(access, tick)),
-        run("relocations", cluster(), relocations::run),
+        run("own-record", (cluster(), peers.clone()), |(access, peers)| {
+            own_record::run(access, peers)
+        }),
+        run(Runner::TASK, context.control.clone(), Runner::run),
         run("signed-history", context.signing.clone(), move |signing| {
             signed_history::run(signing, interval)
         }),
         run("vault-repair", context.signing.clone(), move |signing| {
             vault_repair::run(signing, rebuild_after)
         }),
-        run("planner", context.planner.clone(), ClusterPlanner::run),
         run(
             "reports",
             (context.reporter.clone(), context.readiness.clone()),
@@ -122,9 +117,6 @@ pub(super) fn run_services(
         run("purge", Arc::new(purger), Purger::run),
         run("voters", (cluster(), peers.clone(), genesis.clone()), |(access, peers, genesis)| {
             bundle_link::follow_voters(access, peers, genesis)
-        }),
-        run("removed-replicas", (cluster(), store.clone()), |(access, store)| {
-            RemovedReplicas::new(access, store).run()
         }),
     ]
 }

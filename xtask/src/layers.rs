@@ -18,6 +18,7 @@ pub const LAYERS: &[&str] = &[
     "membership",
     "transport",
     "cluster",
+    "control",
     "signing",
     "background",
     "metrics",

@@ -31,6 +31,8 @@ pub struct Waiting {
     pub subject: Subject,
     /// Why the last attempt failed, or what it waits for.
     pub reason: String,
+    /// Time since the first of the consecutive attempts that left work unfinished.
+    pub elapsed: Duration,
     /// Time until the next attempt; zero while one is running.
     pub remaining: Duration,
 }
@@ -46,7 +48,8 @@ pub struct Scheduler {
 struct Item {
     state: State,
     backoff: Backoff,
-    reason: Option<String>,
+    /// Why the last attempt left work unfinished, and since when attempts have done so.
+    wait: Option<(String, Duration)>,
 }
 
 #[derive(Clone, Copy)]
@@ -112,13 +115,15 @@ impl Scheduler {
             Ok(Requeue::No | Requeue::Now) => (Duration::ZERO, None),
             Ok(Requeue::After(delay, reason)) => (delay, Some(reason.to_owned())),
             Err(reason) => {
-                if item.reason.as_ref() != Some(&reason) {
+                if item.wait.as_ref().is_none_or(|(known, _)| *known != reason) {
                     info!(%subject, reason, "failed to reconcile; retrying with backoff");
                 }
                 (item.backoff.next_delay(), Some(reason))
             }
         };
-        (item.state, item.reason) = (State::Queued(now + delay), reason);
+        let since = item.wait.take().map_or(now, |(_, since)| since);
+        item.wait = reason.map(|reason| (reason, since));
+        item.state = State::Queued(now + delay);
     }
 
     /// The latest time of the next [`Scheduler::poll`], given that the last one was at `now`.
@@ -138,7 +143,13 @@ impl Scheduler {
                 State::Queued(at) => at.saturating_sub(now),
                 State::Running { .. } => Duration::ZERO,
             };
-            Some(Waiting { subject: *subject, reason: item.reason.clone()?, remaining })
+            let (reason, since) = item.wait.clone()?;
+            Some(Waiting {
+                subject: *subject,
+                reason,
+                elapsed: now.saturating_sub(since),
+                remaining,
+            })
         });
         waiting.collect()
     }
@@ -152,7 +163,7 @@ impl Scheduler {
         }
         self.scanned = Some((versions, now));
         for subject in Subject::scan(node) {
-            let new = Item { state: State::Queued(now), backoff: subject.backoff(), reason: None };
+            let new = Item { state: State::Queued(now), backoff: subject.backoff(), wait: None };
             if let State::Running { is_dirty } = &mut self.queue.entry(subject).or_insert(new).state
             {
                 *is_dirty = true;

@@ -80,7 +80,7 @@ async fn delete_locally(
 }
 
 /// Waits until the local metadata shows that the vault's shard has applied the deletion. This node leads `_system`, so
-/// its reconciler drives the deletion.
+/// its vault lifecycle controller drives the deletion.
 async fn wait_for_shard(call: &Call, vault: VaultRef) -> Result<(), Failure> {
     let cache = &call.context.directory;
     // If the request was forwarded, the response must reach the forwarding node in time.

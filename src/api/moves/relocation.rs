@@ -8,12 +8,12 @@ use std::time::Duration;
 use ledger_meta::commands::relocation::RelocationEntity;
 use ledger_meta::commands::{BeginRelocation, EndRelocation};
 use ledger_meta::commands::{SystemCommand, SystemResult};
+use ledger_meta::controllers::relocation::{self, RelocationStage, rehearse_relocation};
 use ledger_proto::v1;
 use ledger_types::{NodeId, OwnerEpoch, ShardId, VaultRef};
 
 use super::{Located, Wanted, change, close, move_response, rejected};
 use crate::api::operator::cluster_state::check_hosts;
-use crate::cluster::relocations::{self, RelocationStage};
 use crate::error::Failure;
 use crate::routing::Call;
 
@@ -36,10 +36,12 @@ pub(super) async fn begin(
     vaults: Vec<VaultRef>,
     first_epoch: OwnerEpoch,
 ) -> Result<v1::MoveVaultsResponse, Failure> {
-    let (target, access) = (wanted.shard, &call.context.signing.access);
+    let (target, control) = (wanted.shard, &call.context.control);
     let pause_max_ms = u32::try_from(wanted.pause_max.as_millis()).unwrap_or(u32::MAX);
     let begin = BeginRelocation { source, target, pause_max_ms, vaults };
-    let (pause, bytes) = match relocations::rehearse_relocation(access, &begin).await {
+    let rehearsed = begin.clone();
+    let (pause, bytes) = match control.execute(move |cx| rehearse_relocation(cx, &rehearsed)).await
+    {
         Ok(measured) => measured,
         Err(error) => return rejected(call, error, source, first_epoch),
     };
@@ -67,8 +69,8 @@ pub(super) async fn follow(
     wanted: &Wanted,
     located: &Located,
 ) -> Result<Option<v1::MoveVaultsResponse>, Failure> {
-    let access = &call.context.signing.access;
-    let known = relocations::find(&access.reader, &wanted.vaults);
+    let control = &call.context.control;
+    let known = relocation::find(control.view(), &wanted.vaults);
     let known = known.map_err(|error| Failure::Store(error.to_string()))?;
     let Some(known) = known else { return Ok(None) };
     let first_epoch = located.first_epoch;
@@ -81,7 +83,9 @@ pub(super) async fn follow(
         return Ok(Some(move_response(wanted.shard, first_epoch, Duration::ZERO, blocker)));
     }
     let owner = located.source.unwrap_or(known.target);
-    let (stage, blocker) = match relocations::progress(access, &known).await {
+    let record = known.clone();
+    let (stage, blocker) = match control.execute(move |cx| relocation::progress(cx, &record)).await
+    {
         Ok(progress) => progress,
         Err(error) => return rejected(call, error, owner, first_epoch).map(Some),
     };

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ledger_meta::controllers::placement;
+use ledger_meta::controllers::relocation::relocation_target;
 use ledger_meta::planner::{
     ClusterSnapshot, DryRun, PlanRequest, ReplicaChange, Wait, check_nodes, dry_run,
 };
@@ -15,10 +17,14 @@ use ledger_proto::v1;
 use ledger_types::limits::PAGE_ITEMS_MAX;
 use ledger_types::{NodeId, ShardId, VaultRef};
 
-use crate::cluster::relocations::relocation_target;
 use crate::context::NodeContext;
 use crate::error::Failure;
 use crate::routing::Call;
+
+/// A controller's wait is reported once it has lasted this long. Shorter ones are part of normal operation.
+const REPORTED_WAIT_MIN: Duration = Duration::from_secs(3);
+/// Maximum number of controller waits in a status. One failed node can delay every shard.
+const REPORTED_WAITS_MAX: usize = 16;
 
 /// A node's name, or its ID if the node is unknown.
 pub(super) fn name_of(nodes: &[Arc<NodeEntity>], node: NodeId) -> String {
@@ -59,7 +65,7 @@ pub(super) fn wire_node(
         disk_used_bytes: report.map_or(0, |report| report.disk_used_bytes),
         disk_free_bytes: report.map_or(0, |report| report.disk_free_bytes),
         writes_per_second,
-        last_contact_ms: report.map(|_| u64::try_from(silence).unwrap_or(u64::MAX)),
+        silent_ms: report.map(|_| u64::try_from(silence).unwrap_or(u64::MAX)),
         is_stopping: report.is_some_and(|report| report.is_stopping),
     }
 }
@@ -70,8 +76,6 @@ pub(super) fn wire_wait(
     now: Duration,
     wait: &Wait,
 ) -> v1::PlacementWait {
-    let rounded_up =
-        |time: Duration| time.as_secs().saturating_add((time.subsec_nanos() > 0).into());
     v1::PlacementWait {
         reason: wait.reason.name().to_owned(),
         description: wait.reason.describe(|node| name_of(nodes, node)),
@@ -79,7 +83,23 @@ pub(super) fn wire_wait(
     }
 }
 
-/// What placement is waiting for, followed by what blocks it. Empty unless this node leads `_system`.
+fn rounded_up(time: Duration) -> u64 {
+    time.as_secs().saturating_add((time.subsec_nanos() > 0).into())
+}
+
+/// What this node's controllers are waiting for, each with the time until its next attempt.
+fn controller_waits(context: &NodeContext) -> impl Iterator<Item = v1::PlacementWait> {
+    let waiting = context.control.waiting().into_iter();
+    let reported = waiting.filter(|wait| wait.elapsed >= REPORTED_WAIT_MIN);
+    reported.take(REPORTED_WAITS_MAX).map(|wait| v1::PlacementWait {
+        reason: wait.subject.controller().replace(' ', "_").to_uppercase(),
+        description: format!("{}: {}", wait.subject, wait.reason),
+        remaining_seconds: Some(rounded_up(wait.remaining)),
+    })
+}
+
+/// What placement is waiting for and what blocks it, if this node leads `_system`, followed by the waits of this node's
+/// other controllers.
 pub(in crate::api) fn placement_waits(context: &NodeContext) -> Vec<v1::PlacementWait> {
     let ((status, now), nodes) = (context.planner.status(), context.directory.copy.nodes());
     let blockers = status.blockers.iter().map(|blocker| v1::PlacementWait {
@@ -87,7 +107,8 @@ pub(in crate::api) fn placement_waits(context: &NodeContext) -> Vec<v1::Placemen
         description: blocker.to_string(),
         remaining_seconds: None,
     });
-    status.waits.iter().map(|wait| wire_wait(&nodes, now, wait)).chain(blockers).collect()
+    let waits = status.waits.iter().map(|wait| wire_wait(&nodes, now, wait));
+    waits.chain(blockers).chain(controller_waits(context)).collect()
 }
 
 pub(super) fn wire_shard(
@@ -113,7 +134,8 @@ pub(super) fn wire_shard(
         writes_per_second: load.writes_per_second,
         adding: names(|one| one.in_new_set && one.role == ReplicaRole::Learner),
         removing: names(|one| !one.in_new_set),
-        brings_vaults_to: relocation_target(&context.reader, shard.id).map_or(0, |target| target.0),
+        brings_vaults_to: relocation_target(context.control.view(), shard.id)
+            .map_or(0, |target| target.0),
         is_hot,
         reads_per_second: load.reads_per_second,
         dominant_vault: load.dominant_vault().filter(|_| is_hot).map(wire_vault),
@@ -148,9 +170,9 @@ fn wire_vault(vault: VaultRef) -> v1::VaultName {
 
 /// Returns this node's view of the cluster. The node must lead `_system`.
 pub(super) async fn snapshot(call: &Call) -> Result<Arc<ClusterSnapshot>, Failure> {
-    let snapshot = call.context.planner.snapshot().await;
+    let snapshot = call.context.control.execute(placement::snapshot).await;
     let behind = || Failure::not_ready("this node has only just become the leader of _system");
-    Ok(Arc::new(snapshot.ok_or_else(behind)?))
+    snapshot.ok_or_else(behind)
 }
 
 /// Errors until all nodes have reported, because the others would be treated as lost.

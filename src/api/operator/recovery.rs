@@ -2,16 +2,18 @@
 //!
 //! An unresponsive node is treated as lost only after an operator has confirmed it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ledger_meta::commands::SystemCommand;
-use ledger_meta::commands::{Keeper, RecoverQuorum};
+use ledger_meta::controllers::quorum_recovery::{
+    LostShard, Survivor, recover_quorum, recover_system,
+};
 use ledger_meta::planner::PlanBlocker;
 use ledger_proto::method;
 use ledger_proto::v1;
-use ledger_shard::VaultRow;
-use ledger_types::{NodeId, ShardId, VaultRef};
+use ledger_shard::{VaultRow, wall_clock_ns};
+use ledger_types::{NodeId, VaultRef};
 use tokio::time::timeout;
 use tonic::{Request, Response};
 
@@ -19,10 +21,8 @@ use super::cluster_state::name_of;
 use super::nodes;
 use crate::api::admin::metadata_change::change_directory;
 use crate::api::service::Api;
-use crate::cluster::quorum_recovery::{LostShard, Survivor, lost_shards, recover_directory};
 use crate::error::Failure;
 use crate::listener::stream_permits::is_from_local_host;
-use crate::membership::gone_after;
 use crate::routing::{Call, Owner, query_failure};
 
 /// Timeout for the local metadata to catch up with the committed state.
@@ -55,8 +55,9 @@ impl Api {
         check_cluster(&call, &message.cluster_id)?;
         check_local_caller(is_from_local_host)?;
         let left = call.deadline.check()?;
-        let (access, peers) = (&call.context.signing.access, &call.context.peers);
-        let recovering = timeout(left, recover_directory(access, peers, &lost));
+        let wall_s = wall_clock_ns() / 1_000_000_000;
+        let recovering = call.context.control.execute(move |cx| recover_system(cx, &lost, wall_s));
+        let recovering = timeout(left, recovering);
         recovering.await.map_err(|_| Failure::Deadline)??;
         Ok(Response::new(v1::RecoverDirectoryResponse {}))
     }
@@ -83,22 +84,11 @@ async fn recover_locally(
     lost: &BTreeSet<NodeId>,
     is_confirmed: bool,
 ) -> Result<v1::RecoverQuorumResponse, Failure> {
-    let (context, access) = (&call.context, &call.context.signing.access);
-    let tip = current_directory(call).await?;
-    for &node in lost {
-        let Some(entity) = context.directory.copy.node(node) else {
-            return Err(PlanBlocker::UnknownNode { node }.into());
-        };
-        let is_own = node == context.identity.node;
-        if is_own || context.peers.unresponsive_for(entity.store_id) < gone_after() {
-            return Err(PlanBlocker::NodeAlive { node }.into());
-        }
-    }
-    let shards = lost_shards(access, lost).await?;
+    let (context, lost) = (&call.context, lost.clone());
+    let log_epoch = current_directory(call).await?.log_epoch;
+    let planned = context.control.execute(move |cx| recover_quorum(cx, &lost, log_epoch));
+    let (shards, command) = planned.await?;
     if is_confirmed {
-        let keepers: BTreeMap<ShardId, Keeper> = shards.iter().map(keeper).collect();
-        let (nodes, system_log_epoch) = (lost.clone(), tip.log_epoch);
-        let command = RecoverQuorum { nodes, keepers, system_log_epoch };
         change_directory(call, owner, &SystemCommand::RecoverQuorum(command)).await?;
         current_directory(call).await?;
     }
@@ -118,18 +108,13 @@ async fn current_directory(call: &Call) -> Result<VaultRow, Failure> {
     }
 }
 
-fn keeper(lost: &LostShard) -> (ShardId, Keeper) {
-    let (epoch, replica_id) = (lost.entity.epoch, lost.survivors[0].replica_id);
-    (lost.entity.id, Keeper { epoch, replica_id })
-}
-
 fn wire_shard(call: &Call, lost: &LostShard) -> v1::RecoveredShard {
     let nodes = call.context.directory.copy.nodes();
     let survivor = |one: &Survivor| v1::SurvivingReplica {
         node: name_of(&nodes, one.node),
-        last_term: one.last.0,
-        last_index: one.last.1,
-        last_command_unix_ns: one.last_command_ns,
+        last_term: one.log_end.term,
+        last_index: one.log_end.index,
+        last_command_unix_ns: one.log_end.command_ns,
     };
     v1::RecoveredShard {
         shard: lost.entity.id.0,

@@ -32,8 +32,8 @@ use tonic_health::pb::health_server::HealthServer;
 use crate::api::reports::ReportService;
 use crate::api::service::Api;
 use crate::api::store_replacement::StoreReplacementService;
-use crate::cluster::command_service::CommandService;
 use crate::context::{NodeContext, NodeSlot};
+use crate::control::CommandService;
 use crate::error::Failure;
 use crate::signing::cosigning::CosignService;
 use crate::transport::PeerService;
@@ -61,7 +61,7 @@ impl ServiceRouter {
         let commands = ClusterService {
             slot: slot.clone(),
             of_node: |node| {
-                CommandsServer::new(CommandService::new(&node.signing.access))
+                CommandsServer::new(CommandService::new(&node.control))
                     .max_decoding_message_size(COMMAND_BYTES_MAX)
             },
         };

@@ -10,6 +10,7 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ledger_meta::controllers::quorum::VoterSets;
 use ledger_proof::TrustBundle;
 use ledger_proto::convert::peers::delta_checksum;
 use ledger_proto::internal::{DirectoryDelta, DirectoryRequest};
@@ -23,7 +24,7 @@ use tonic::Streaming;
 use tracing::{debug, info, warn};
 
 use super::{MetadataCache, RETRY_PAUSE, connect, request_vault};
-use crate::cluster::majority::{VoterSets, quorum_agrees};
+use crate::cluster::majority::quorum_agrees;
 use crate::membership::PeerRegistry;
 use crate::transport::forwarding_proof::MemberPass;
 

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use ledger_meta::controllers::quorum::is_majority;
 use ledger_proto::internal::{Rejection, RejectionReason};
 use ledger_types::StoreId;
 
@@ -65,11 +66,6 @@ impl Rejections {
         let output = voters.iter().filter_map(|voter| self.0.get(&voter.store));
         output.filter(|rejection| rejection.is_final()).count()
     }
-}
-
-/// True if `count` is more than half of `of`.
-pub(crate) fn is_majority(count: usize, of: usize) -> bool {
-    2 * count > of
 }
 
 impl PeerState {

@@ -87,7 +87,7 @@ fn failure_backs_off_and_reports_reason_and_remaining_time() {
         let (subject, reason) = (replica(1), "disk full".to_owned());
         assert_eq!(
             scheduler.waiting(ms(next - 5)),
-            [Waiting { subject, reason, remaining: ms(5) }]
+            [Waiting { subject, reason, elapsed: ms(next - 5), remaining: ms(5) }]
         );
     }
     started(&mut scheduler, &node, 140);
