@@ -10,7 +10,7 @@ use ledger_types::StateKey;
 use serde_json::Value;
 
 use super::command_line::Tool;
-use super::elastic_vaults::{move_to, siblings};
+use super::elastic_vaults::{PAUSE_MAX_MS, move_to, siblings};
 use super::harness::*;
 use super::load::{AcknowledgedWrites, Load, assert_held};
 use super::points::Points;
@@ -175,7 +175,11 @@ async fn lose_node_during_vault_move(
     let losing = async {
         eventually("the move is decided", || async {
             let found = client.shard_vaults(target).await.map_err(|error| error.to_string())?;
-            if found == vaults { Ok(()) } else { Err(format!("{found:?}")) }
+            if found == vaults {
+                return Ok(());
+            }
+            let dry_run = client.move_vaults(&vaults, target, true, Some(PAUSE_MAX_MS)).await;
+            Err(format!("shard {target} has {found:?}; dry run: {dry_run:?}"))
         })
         .await;
         cluster.add("3", &[SPEED, lost]).await;
