@@ -2,8 +2,8 @@
 //!
 //! It has the role of the scheduler in the Placement Driver of `TiKV`. Stages run in order of priority: lost replicas,
 //! voter counts, draining nodes, relocations, zone spread, balancing by bytes, balancing by writes, and splits. Leaders
-//! are balanced independently. A plan is a pure function of a [`ClusterView`]. It is made against the cluster as it will
-//! be after all changes in progress have completed.
+//! are balanced independently. A plan is a pure function of a [`ClusterView`]. It is made against the cluster as it
+//! will be after all changes in progress have completed.
 //!
 //! [`Planner`] holds the state around it: it tracks node reports, decides which nodes may exit, and turns plans into
 //! `_system` commands. It plans on the leader of `_system` only, because two planners with different views would move

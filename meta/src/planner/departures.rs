@@ -1,8 +1,8 @@
 //! Safe shutdown: decides which stopping nodes may exit without costing a shard its quorum.
 //!
 //! A node that a quorum needs must wait, unless the whole cluster is being stopped. If it has waited too long, the
-//! planner removes the cause: it replaces the shard's absent voters, and moves the node's own replicas only if the shard
-//! has too few voters to spare one.
+//! planner removes the cause: it replaces the shard's absent voters, and moves the node's own replicas only if the
+//! shard has too few voters to spare one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Failure detection: decides which unresponsive nodes count as lost, so that their replicas are replaced.
 //!
 //! The timeout depends on what is known about the absence. It is shorter if the node announced its shutdown or an
-//! operator confirmed its loss. It is longer if many nodes or a whole zone are unresponsive, because a network partition
-//! is then the likelier cause. Nodes without replicas do not count towards these limits.
+//! operator confirmed its loss. It is longer if many nodes or a whole zone are unresponsive, because a network
+//! partition is then the likelier cause. Nodes without replicas do not count towards these limits.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Repair stages of the planner, which take priority over rebalancing: lost replicas, voter counts and draining nodes.
 //!
 //! A live replica is never moved while another one of its shard is down. Losing a replica never reduces a data shard's
-//! voter count, unless the lost replica's node is draining. Every change of `_system` keeps at least one previous voter,
-//! which signs for the new ones.
+//! voter count, unless the lost replica's node is draining. Every change of `_system` keeps at least one previous
+//! voter, which signs for the new ones.
 
 use ledger_proof::Threshold;
 use ledger_proof::system_entity::NodeState;
@@ -20,6 +20,7 @@ impl Draft<'_> {
     /// Runs all repair stages in order.
     pub(super) fn repair(&mut self) {
         self.replace_lost_incoming();
+        self.note_stalled_changes();
         self.replace_lost_replicas();
         self.add_missing_voters();
         self.remove_surplus_voters();
@@ -62,6 +63,17 @@ impl Draft<'_> {
             match self.has_target(shard) {
                 true => self.replace(shard, &lost, PlanReason::LostIncoming),
                 false => self.give_up_incoming(shard, lost),
+            }
+        }
+    }
+
+    /// Reports the changes in progress that cannot complete, because one of their voter sets has no quorum.
+    fn note_stalled_changes(&mut self) {
+        for shard in 0..self.layout.shards.len() {
+            if self.layout.shards[shard].is_changing
+                && let Some(blocker @ PlanBlocker::NoMajority { .. }) = self.layout.find_rejection(shard, &[], &[])
+            {
+                self.note(blocker);
             }
         }
     }

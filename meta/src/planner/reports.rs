@@ -152,7 +152,8 @@ impl ReportTable {
         }
     }
 
-    /// Records that this node has become the leader of `_system`. Only a leader observes shards, so their cooldowns end.
+    /// Records that this node has become the leader of `_system`. Only a leader observes shards, so their cooldowns
+    /// end.
     pub fn begin_term(&mut self, now: Duration) {
         self.term_began_at = now;
         self.nodes.values_mut().for_each(|record| record.is_current = false);

@@ -1,8 +1,8 @@
 //! The planner as a state machine: node reports, metadata and time in; replies and `_system` commands out.
 //!
 //! Nodes report to every voter of `_system`, and every voter tracks the reports, so that a leader election restarts no
-//! timeout. Only the leader replies with instructions and plans. All state is soft: a voter that restarts measures every
-//! duration from its start, which can delay a change but never causes one early.
+//! timeout. Only the leader replies with instructions and plans. All state is soft: a voter that restarts measures
+//! every duration from its start, which can delay a change but never causes one early.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Validation of node reports against the metadata.
 //!
-//! A node can report only on its own replicas, and on leadership only in shards where it is a voter. Invalid entries are
-//! dropped instead of rejecting the report, because the node's copy of the metadata may merely be stale.
+//! A node can report only on its own replicas, and on leadership only in shards where it is a voter. Invalid entries
+//! are dropped instead of rejecting the report, because the node's copy of the metadata may merely be stale.
 
 use ledger_router::placement::voters_of;
 use ledger_router::{Directory, VaultLookup};

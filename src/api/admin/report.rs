@@ -298,8 +298,8 @@ async fn known_nodes(
     reported.collect()
 }
 
-/// Time since the last sign of life from a node. Raft messages alone are none: nodes that share no active shard exchange
-/// no messages for any length of time, whereas every node reports to the voters of `_system`.
+/// Time since the last sign of life from a node. Raft messages alone are none: nodes that share no active shard
+/// exchange no messages for any length of time, whereas every node reports to the voters of `_system`.
 fn silence(context: &NodeContext, node: &NodeEntity) -> Duration {
     let since_message = context.peers.unresponsive_for(node.store_id);
     context.planner.report_age(node.id).map_or(since_message, |age| age.min(since_message))

@@ -104,3 +104,15 @@ fn drain_is_rejected_if_too_few_signers_remain() {
     let fixed = PlanBlocker::FixedThreshold { shard: ShardId(0), voters: 2, threshold: 3 };
     assert_eq!(rejection(&cluster, &drain(&[1, 2, 3])), fixed);
 }
+
+#[test]
+fn membership_change_without_quorum_is_reported_as_blocked() {
+    let mut cluster = cluster(4);
+    cluster.set_state(3, NodeState::Draining);
+    let change = cluster.plan().changes.remove(0);
+    cluster.begin(&change);
+    cluster.down.extend([NodeId(2), NodeId(3)]);
+    cluster.wait(30);
+    let no_majority = PlanBlocker::NoMajority { shard: change.shard, alive: 1, voters: 3 };
+    assert!(cluster.plan().blockers.contains(&no_majority), "{:?}", cluster.plan().blockers);
+}
