@@ -52,8 +52,10 @@ fn points(subject: Subject, request: &Request) -> (Option<&'static str>, Option<
     let system =
         is(CommandKind::System).then(|| SystemCommand::decode(command.body).ok()).flatten();
     let before = match (subject, system) {
-        (Subject::VaultMove(_), Some(SystemCommand::DecideVaultMove(_))) => {
-            return (Some("handover::confirmed"), Some("handover::decided"));
+        (Subject::VaultMove(_), Some(SystemCommand::DecideVaultMove(decision))) => {
+            // A busy node may abort a move. A test that pauses after the decision then gets the next one.
+            let decided = decision.released.map(|_| "handover::decided");
+            return (Some("handover::confirmed"), decided);
         }
         (Subject::VaultMove(_), Some(_)) => "handover::adopted",
         (Subject::VaultMove(_), None) if is(CommandKind::ReleaseVault) => "handover::begun",

@@ -253,6 +253,9 @@ async fn quorum_recovery_of_one_shard_affects_only_lost_history() {
     let points = Points::new();
     let settings = [&SETTINGS[..], &[points.setting()]].concat();
     let mut cluster = Cluster::start_with(5, &settings).await;
+    // The test depends on the placement, which the planner would rebalance once there is a sibling shard.
+    let no_planner = "planner::propose=return";
+    points.set(no_planner).await;
     let client = cluster.client().await;
     // Shard 1 is on nodes 0, 1 and 2, shard 2 on nodes 0, 3 and 4.
     let (hit, spared) = (vault_in(&client, "a", 1).await, vault_in(&client, "b", 2).await);
@@ -276,10 +279,10 @@ async fn quorum_recovery_of_one_shard_affects_only_lost_history() {
     .await;
     // Only the nodes that will be lost know that the shard took this vault back, under a new owner epoch.
     let sibling = client.create_sibling_shard(ShardId(1)).await.unwrap().unwrap();
-    points.set("handover::confirmed=panic").await;
+    points.set(&format!("{no_planner}\nhandover::confirmed=panic")).await;
     begin_vault_move(&cluster, &tool, kept, sibling).await;
     cluster.servers[0].kill();
-    points.set("").await;
+    points.set(no_planner).await;
     let key = vault_move_key(ShardId(1));
     wait_gone(cluster.node(3), "the move ends without node 0", &key).await;
     cluster.node(1).put_with_retry(hit, "lost", b"1").await;
@@ -295,6 +298,8 @@ async fn quorum_recovery_of_one_shard_affects_only_lost_history() {
     assert!(shards.iter().all(|one| one["shard"] != 2 && one["shard"] != 0), "{plan}");
     assert_eq!(shards[0]["survivors"][0]["node"], "0", "{plan}");
 
+    // The planner must remove the lost voters of `_system`, so that it keeps its quorum while node 0 crashes.
+    points.set("").await;
     let confirmed = format!("recover-quorum --lost 1,2 --confirm {cluster_id}");
     let mut recovering = tool.command(&confirmed).spawn().unwrap();
     // Once the loss is recorded, recovery continues without the CLI.

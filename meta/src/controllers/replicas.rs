@@ -13,7 +13,7 @@ use ledger_types::ShardId;
 use tracing::info;
 
 use super::action::{LocalCommand, Request};
-use super::metadata::{await_cache, confirm_cached};
+use super::metadata::{await_cache, confirm_cached, read_barrier};
 use super::operation::{Context, Poll};
 use super::outcome::{Outcome, Requeue};
 use super::propose::update_metadata;
@@ -38,7 +38,7 @@ fn is_registered(node: &dyn NodeView) -> bool {
 /// The replica that the entity places on this node, unless one is running.
 fn missing(node: &dyn NodeView, shard: &ShardEntity) -> Option<ShardReplica> {
     let ours = shard.replica_on(node.id()).filter(|replica| !replica.is_given_up())?;
-    node.status(shard.id).is_none().then(|| ours.clone())
+    node.status(shard.id).is_none().then_some(*ours)
 }
 
 /// Creates and starts the local replica of a shard. Fails until an earlier replica of the shard is destroyed.
@@ -51,6 +51,14 @@ pub(super) fn create(cx: &mut Context<'_>, shard: ShardId) -> Poll<Outcome> {
     // A replica created from forged metadata would block the real one.
     if !confirm_cached(cx, shard_key(shard), entity.encode())? {
         return Ok(Err("failed to confirm the shard's members with _system".to_owned()));
+    }
+    // After a restart, the local replica of `_system` may be older than the tombstone of a replica that this node has
+    // already destroyed.
+    if cx.read(|node| node.directory().holds_all_vaults()) {
+        try_ok!(read_barrier(cx, ShardId::SYSTEM)?);
+        if !await_cache(cx)? {
+            return Ok(Err("the metadata cache is stale".to_owned()));
+        }
     }
     if cx.read(wanted).is_none_or(|(current, _)| current != entity) {
         return Ok(Ok(Requeue::Now));
@@ -116,15 +124,38 @@ pub(super) fn replace(cx: &mut Context<'_>) -> Poll<Outcome> {
 
 #[cfg(test)]
 mod tests {
+    use ledger_proof::system_entity::{NodeEntity, node_key};
     use ledger_types::{NodeId, ReplicaId};
 
     use super::*;
+    use crate::controllers::test_node::TestNode;
+    use crate::controllers::{Action, Operation};
 
     fn replica(number: u64, is_added: bool) -> ShardReplica {
         ShardReplica {
             is_added,
             ..ShardReplica::bootstrapping(NodeId(number), ReplicaId(1000 + number))
         }
+    }
+
+    #[test]
+    fn replica_is_created_only_after_a_read_barrier_on_system() {
+        let (node, id) = (TestNode::new(), ShardId(3));
+        let own = NodeEntity {
+            id: node.id(),
+            name: "a".to_owned(),
+            store_id: node.store(),
+            address: "a:1".to_owned(),
+            public_key: [1; 32],
+            state: NodeState::Active,
+            zone: String::new(),
+        };
+        node.set(node_key(own.id), own.encode());
+        node.set(shard_key(id), ShardEntity { id, epoch: 1, replicas: vec![replica(1, false)] }.encode());
+        node.statuses.borrow_mut().insert(ShardId::SYSTEM, Arc::default());
+        let (actions, _) = Operation::new(move |cx| create(cx, id)).step(&node, Duration::ZERO);
+        let is_barrier = matches!(actions[..], [Action::Request(_, Request::ReadIndex { shard: ShardId::SYSTEM, .. })]);
+        assert!(is_barrier, "{actions:?}");
     }
 
     #[test]
