@@ -139,8 +139,9 @@ pub enum Step {
 /// shard's log before it changes anything, and no later leader follows a lower epoch. Without this fencing, a leader
 /// that missed a removal would add the removed replica again.
 ///
-/// Voters change only through a joint configuration whose incoming set is the entity's whole new set. It is entered
-/// only after every learner has caught up and a quorum of the new voters is responsive. It is never rolled back.
+/// Voters change only through a joint configuration whose incoming set is the entity's whole new set, plus the leader if
+/// it has no successor yet. It is entered only after every learner has caught up and a quorum of the new voters is
+/// responsive. It is never rolled back.
 pub fn next_step(entity: &ShardEntity, view: &ShardView, is_link_stored: bool) -> Option<Step> {
     if !view.voters_outgoing.is_empty() {
         let leaves = !view.voters.contains(&view.leader);
@@ -164,9 +165,14 @@ pub fn next_step(entity: &ShardEntity, view: &ShardView, is_link_stored: bool) -
     if let Some(missing) = wanted.iter().find(|one| !is_member(&one.replica_id)) {
         return Some(Step::AddLearner(missing.replica_id, missing.node));
     }
-    let remove: Vec<ReplicaId> =
+    let mut remove: Vec<ReplicaId> =
         view.voters.iter().copied().filter(|voter| !is_wanted(voter)).collect();
     if view.learners.is_empty() && remove.is_empty() {
+        // A change whose new voters were all abandoned gets here without a joint configuration. Its trust bundles still
+        // need their links now: later, too few of the voters that they name may be left to sign.
+        if entity.id == ShardId::SYSTEM && !is_link_stored {
+            return Some(Step::StoreLink);
+        }
         // Once `_system` records the change as finished, it allows the removal of other members.
         return view.is_conf_durable.then_some(Step::Finish);
     }
@@ -179,7 +185,12 @@ pub fn next_step(entity: &ShardEntity, view: &ShardView, is_link_stored: bool) -
     // configuration.
     let stay: Vec<ReplicaId> = view.voters.iter().copied().filter(is_wanted).collect();
     if remove.contains(&view.leader) && !stay.is_empty() {
-        return view.successor(&stay);
+        if let Some(transfer) = view.successor(&stay) {
+            return Some(transfer);
+        }
+        // Every voter that stays is down, so only a learner can succeed the leader. It remains a voter until those are
+        // promoted, and is removed in a second joint configuration.
+        remove.retain(|voter| *voter != view.leader);
     }
     // Signed by a leader that is in both voter sets, so that the signature counts under either bundle.
     if entity.id == ShardId::SYSTEM && !is_link_stored {

@@ -290,6 +290,25 @@ fn step_transfers_leadership_in_joint_configuration_if_no_voter_stays() {
 }
 
 #[test]
+fn step_keeps_leaving_leader_until_learners_vote_if_staying_voters_are_down() {
+    let entity = changing(&[(2000, 4), (2001, 5)], &[1010, 1011]);
+    let mut view = view(&[2000, 2001], 5000);
+    view.progress[1].is_active = false;
+    assert_eq!(next_step(&entity, &view, false), joint(&[2000, 2001], &[1011]));
+    (view.voters, view.learners) = (ids(&[1010, 1012, 2000, 2001]), Vec::new());
+    assert_eq!(next_step(&entity, &view, false), Some(Step::Transfer(ReplicaId(2001))));
+}
+
+#[test]
+fn step_stores_link_of_system_before_finishing_an_abandoned_change() {
+    let mut entity = ShardEntity { id: ShardId::SYSTEM, ..changing(&[(2000, 4)], &[]) };
+    entity.replicas.last_mut().expect("the learner").in_new_set = false;
+    let view = ShardView { is_conf_durable: true, ..view(&[], 0) };
+    assert_eq!(next_step(&entity, &view, false), Some(Step::StoreLink));
+    assert_eq!(next_step(&entity, &view, true), Some(Step::Finish));
+}
+
+#[test]
 fn step_finishes_only_when_configuration_is_durable() {
     let entity = changing(&[(2000, 4)], &[1012]);
     let mut view = view(&[], 5000);

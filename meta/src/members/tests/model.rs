@@ -284,9 +284,11 @@ proptest! {
         prop_assert!(model.has_converged(), "{:?} {:?}", model.entity(), model.view);
         let current = model.entity().clone();
         prop_assert_eq!(next_step(&current, &model.view, false), None);
+        let needs_link = current.id == ShardId::SYSTEM && model.history.len() > 1;
+        prop_assert_eq!(model.is_link_stored, needs_link);
         // A leader with a stale copy must not undo the result.
         for copy in &model.history {
-            let step = next_step(copy, &model.view, false);
+            let step = next_step(copy, &model.view, model.is_link_stored);
             prop_assert!(matches!(step, None | Some(Step::Finish)), "{copy:?} leads to {step:?}");
         }
     }
