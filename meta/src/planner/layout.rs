@@ -113,6 +113,19 @@ pub(super) struct ShardLayout {
     pub(super) writes: u64,
 }
 
+impl ShardLayout {
+    /// The votes for the next trust bundle if the change of `_system` in progress gives up the learners in `remove`.
+    /// The current bundle already names them, and a quorum of its voters must sign the next one.
+    fn endorsing_votes(&self, remove: &[usize]) -> Votes {
+        let established = self.voters.iter().filter(|voter| !voter.is_incoming).count();
+        // Learners that replaced earlier ones cannot sign for the bundles before them, which may still lack links.
+        let has_given_up = self.leaving.len() + established > self.old_votes.all;
+        let staying = self.voters.iter().filter(|voter| !remove.contains(&voter.node));
+        let signing = staying.filter(|voter| !(has_given_up && voter.is_incoming));
+        Votes { all: self.voters.len(), ..Votes::of(signing) }
+    }
+}
+
 /// Live and total voters of a voter set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct Votes {
@@ -395,7 +408,9 @@ impl Layout {
             true => Votes { all: after.all, ..staying },
             false => after,
         };
-        let votes = [before, after, confirming];
+        let is_abandoning = shard.id == ShardId::SYSTEM && shard.is_changing && !remove.is_empty();
+        let endorsing = if is_abandoning { shard.endorsing_votes(remove) } else { after };
+        let votes = [before, after, confirming, endorsing];
         if let Some(votes) = votes.into_iter().find(|votes| !votes.is_majority()) {
             let Votes { alive, all: voters } = votes;
             return Some(PlanBlocker::NoMajority { shard: shard.id, alive, voters });

@@ -187,6 +187,23 @@ fn lost_learner_without_replacement_cancels_growth() {
 }
 
 #[test]
+fn system_keeps_lost_learners_that_must_sign_the_next_bundle() {
+    let mut cluster = Cluster::new(&["", "", ""]);
+    cluster.add_shard(&[1], 0, 0);
+    cluster.wait(700);
+    let growth = cluster.plan().changes;
+    assert_eq!(written(&growth), ["0:  -> 2 3, FewVoters"]);
+    cluster.begin(&growth[0]);
+    cluster.add_node("");
+    cluster.add_node("");
+    cluster.down.extend([NodeId(2), NodeId(3)]);
+    cluster.wait(1000);
+    let plan = cluster.plan();
+    assert_eq!(plan.changes, []);
+    assert_eq!(plan.blockers, [PlanBlocker::NoMajority { shard: ShardId(0), alive: 1, voters: 3 }]);
+}
+
+#[test]
 fn lost_nodes_with_only_learners_can_be_decommissioned() {
     let mut cluster = Cluster::new(&["", "", "", "", ""]);
     cluster.add_shard(&[1, 2, 3], 0, 0);
