@@ -111,8 +111,27 @@ fn step(cx: &mut Context<'_>, entity: &VaultEntity) -> Poll<Result<StepResult, S
 fn first_block(node: &dyn NodeView, entity: &VaultEntity) -> InitVault {
     // A shard that lost its quorum may have lost a vault before its creation was recorded.
     let recovered = node.recovery(entity.shard).map_or(0, |recovery| recovery.log_epoch);
+    // If the recovery has ended since `entity` was read, it has moved its log epoch to the vault's current entity.
+    let current = node.cached_vault(entity.vault).map_or(0, |current| current.log_epoch);
     InitVault {
         retention_blocks: entity.retention_blocks,
-        log_epoch: recovered.max(entity.log_epoch),
+        log_epoch: recovered.max(current).max(entity.log_epoch),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ledger_proof::system_entity::{SystemEntity as _, vault_key};
+    use ledger_types::VaultRef;
+
+    use super::*;
+    use crate::controllers::test_node::{TestNode, vault_entity};
+
+    #[test]
+    fn first_block_has_the_log_epoch_of_a_recovery_that_ended_during_the_attempt() {
+        let (node, vault) = (TestNode::new(), VaultRef::new(1, 1));
+        let before = VaultEntity { state: VaultState::Creating, ..vault_entity(vault, 1, 1) };
+        node.set(vault_key(vault), VaultEntity { log_epoch: 7, ..before.clone() }.encode());
+        assert_eq!(first_block(&node, &before).log_epoch, 7);
     }
 }

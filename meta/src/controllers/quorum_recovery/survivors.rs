@@ -3,6 +3,7 @@
 //! As in a Raft election (Raft paper, section 5.4.1), the later last term wins, then the longer log. That replica has
 //! every committed entry that any survivor has. No choice is made while a surviving node is unresponsive.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use ledger_types::{NodeId, ReplicaId, ShardId, VaultRef};
 use crate::controllers::action::{DescribedReplica, LocalCommand, LogPosition};
 use crate::controllers::operation::{Context, Poll};
 use crate::controllers::probe::{SHARDS_DESCRIBED_MAX, probe_replicas};
-use crate::controllers::quorum::VoterSets;
+use crate::controllers::quorum::{VoterSets, is_majority};
 use crate::controllers::view::NodeView;
 use crate::planner::PlanBlocker;
 
@@ -53,6 +54,7 @@ pub fn recover_quorum(
     lost: &BTreeSet<NodeId>,
     system_log_epoch: u64,
 ) -> Poll<Result<(Vec<LostShard>, RecoverQuorum), PlanBlocker>> {
+    try_ok!(cx.read(|local| check_system_can_commit(local, lost)));
     try_ok!(cx.read(|local| {
         lost.iter().try_for_each(|&node| match local.directory().node(node) {
             None => Err(PlanBlocker::UnknownNode { node }),
@@ -70,6 +72,23 @@ pub fn recover_quorum(
     Ok(Ok((shards, RecoverQuorum { nodes: lost.clone(), keepers, system_log_epoch })))
 }
 
+/// Errors if `_system` needs the lost nodes for its quorum, and the local replica does not continue alone yet. A leader
+/// that has not noticed the loss would append the command with the old log epoch, and [`recover_system`] would apply it.
+fn check_system_can_commit(
+    local: &dyn NodeView,
+    lost: &BTreeSet<NodeId>,
+) -> Result<(), PlanBlocker> {
+    let shard = ShardId::SYSTEM;
+    let Some(status) = local.status(shard) else { return Ok(()) };
+    let voters = &status.conf_state.voters;
+    let remaining = status.replicas.iter().filter(|one| !lost.contains(&one.node));
+    let alive = remaining.filter(|one| voters.contains(&one.replica_id.0)).count();
+    match is_majority(alive, voters.len()) {
+        true => Ok(()),
+        false => Err(PlanBlocker::NoMajority { shard, alive, voters: voters.len() }),
+    }
+}
+
 fn lost_shards(
     cx: &mut Context<'_>,
     lost: &BTreeSet<NodeId>,
@@ -83,16 +102,24 @@ fn lost_shards(
             found.entry(shard).or_default().extend(survivor(node, &replica));
         }
     }
+    let own = cx.read(|node| node.id());
     let lost_shard = |entity: Arc<ShardEntity>| {
         let mut survivors = found.remove(&entity.id).unwrap_or_default();
         survivors.retain(|one| entity.replicas.iter().any(|it| it.replica_id == one.replica_id));
-        survivors.sort_unstable_by(|one, other| other.cmp(one));
+        rank(&mut survivors, entity.id, own);
         match survivors.is_empty() {
             true => Err(PlanBlocker::ShardLost { shard: entity.id }),
             false => Ok(LostShard { entity, survivors }),
         }
     };
     Ok(shards.into_iter().map(lost_shard).collect())
+}
+
+/// Sorts the most up-to-date survivor first. `_system` already continues on the node `own`, even if a learner has
+/// caught up with it since.
+fn rank(survivors: &mut [Survivor], shard: ShardId, own: NodeId) {
+    survivors
+        .sort_unstable_by_key(|&one| Reverse((shard == ShardId::SYSTEM && one.node == own, one)));
 }
 
 /// The shards to probe on each node.
@@ -218,7 +245,36 @@ fn system_recovery(
 
 #[cfg(test)]
 mod tests {
+    use ledger_shard_core::effects::Replica;
+
     use super::*;
+    use crate::controllers::Operation;
+    use crate::controllers::test_node::TestNode;
+
+    #[test]
+    fn recovery_is_rejected_by_a_leader_of_system_whose_quorum_is_lost() {
+        let node = TestNode::new();
+        let replicas = (1..=3).map(|id| Replica { replica_id: ReplicaId(id), node: NodeId(id) });
+        let mut status = ReplicaStatus { replicas: replicas.collect(), ..ReplicaStatus::default() };
+        status.conf_state.voters = vec![1, 2, 3];
+        node.statuses.borrow_mut().insert(ShardId::SYSTEM, Arc::new(status));
+        let lost = BTreeSet::from([NodeId(2), NodeId(3)]);
+        let mut operation = Operation::new(move |cx| Ok(recover_quorum(cx, &lost, 0)?.err()));
+        let expected = PlanBlocker::NoMajority { shard: ShardId::SYSTEM, alive: 1, voters: 3 };
+        assert_eq!(operation.step(&node, Duration::ZERO).1, Some(Some(expected)));
+    }
+
+    #[test]
+    fn system_stays_with_the_replica_that_recovered_it() {
+        let best = |shard| {
+            let log_end = LogPosition { term: 2, index: 9, command_ns: 0 };
+            let survivor = |id| Survivor { log_end, replica_id: ReplicaId(id), node: NodeId(id) };
+            let mut survivors = [1, 2].map(survivor);
+            rank(&mut survivors, shard, NodeId(1));
+            survivors[0].node
+        };
+        assert_eq!((best(ShardId::SYSTEM), best(ShardId(1))), (NodeId(1), NodeId(2)));
+    }
 
     #[test]
     fn lost_nodes_must_match_unresponsive_nodes() {
