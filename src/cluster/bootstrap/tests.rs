@@ -147,7 +147,7 @@ async fn join_succeeds_and_rejects_taken_name_permanently() {
     let twin = TestNode::start(5, 1, MemoryRows::new()).await;
     match establish(&twin.state, &listed).await {
         Err(BootstrapError::Rejected { reason, .. }) => {
-            assert_eq!(reason, "REFUSAL_REASON_NAME_TAKEN");
+            assert_eq!(reason, "REJECTION_REASON_NAME_TAKEN");
         }
         other => panic!("not refused: {other:?}"),
     }
