@@ -57,7 +57,7 @@ impl ServerError {
     }
 
     /// Parses an error that arrived as a message on a stream.
-    pub(crate) fn from_rejection(rejection: v1::Rejection) -> ServerError {
+    pub(crate) fn from_rejection(rejection: v1::Refusal) -> ServerError {
         let message = rejection.message;
         let pair = |field: String| (field, message.clone());
         ServerError {

@@ -143,7 +143,7 @@ where
 
 /// Wraps a write response in a stream message.
 pub fn streamed(reply: v1::WriteResponse) -> Option<v1::WriteStreamResponse> {
-    let result = Some(v1::write_stream_response::Result::Reply(reply));
+    let result = Some(v1::write_stream_response::Result::Answer(reply));
     Some(v1::WriteStreamResponse { result, ..v1::WriteStreamResponse::default() })
 }
 
@@ -154,14 +154,14 @@ pub fn streamed_rejection(
     metadata: &[(&str, &str)],
 ) -> Option<v1::WriteStreamResponse> {
     let pairs = metadata.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-    let rejection = v1::Rejection {
+    let rejection = v1::Refusal {
         code: (code as i32).unsigned_abs(),
         reason: reason.to_owned(),
         message: reason.to_lowercase(),
         metadata: pairs.collect(),
-        ..v1::Rejection::default()
+        ..v1::Refusal::default()
     };
-    let result = Some(v1::write_stream_response::Result::Rejection(rejection));
+    let result = Some(v1::write_stream_response::Result::Refusal(rejection));
     Some(v1::WriteStreamResponse { result, ..v1::WriteStreamResponse::default() })
 }
 

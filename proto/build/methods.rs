@@ -29,7 +29,7 @@ pub(crate) fn generate(pool: &DescriptorPool) -> String {
         let (requests, replies) = (method.is_client_streaming(), method.is_server_streaming());
         let mut rpc = format!(
             "Rpc {{ path: {path:?}, destination: table::{row}.0, effect: table::{row}.1, \
-             has_request_stream: {requests}, has_answer_stream: {replies}, \
+             has_request_stream: {requests}, has_response_stream: {replies}, \
              permission: table::{row}.2, names_vault: {} }}",
             requests || [NAMESPACE, GRANT].iter().any(|field| names(&method.input(), field)),
         );

@@ -41,9 +41,11 @@ pub(crate) fn generate(pool: &DescriptorPool) -> String {
 /// Generates the expression that fills the `Limits` message. Each field is named after its constant.
 pub(crate) fn limits(pool: &DescriptorPool) -> String {
     let message = pool.get_message_by_name("ledger.v1.Limits").expect("the API has this message");
+    // The protocol's field names are frozen, and still call a response an answer.
+    let constant = |field: &str| field.replace("answer_", "response_").to_uppercase();
     let fields = message
         .fields()
-        .map(|field| format!("{}: limits::{} as u64, ", field.name(), field.name().to_uppercase()));
+        .map(|field| format!("{}: limits::{} as u64, ", field.name(), constant(field.name())));
     format!("v1::Limits {{ {} }}", fields.collect::<String>())
 }
 

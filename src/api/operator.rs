@@ -59,7 +59,7 @@ impl Api {
                 status.waits.iter().map(|one| wire_wait(&snapshot.metadata.nodes, now, one));
             Ok(v1::ListNodesResponse {
                 nodes: nodes.map(|node| wire_node(&snapshot, &led, node)).collect(),
-                blockers: status.blockers.iter().map(ToString::to_string).collect(),
+                obstacles: status.blockers.iter().map(ToString::to_string).collect(),
                 waits: waits.collect(),
             })
         };

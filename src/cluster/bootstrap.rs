@@ -81,7 +81,7 @@ pub enum BootstrapError {
     ForeignPeers { own: ClusterId, found: ClusterId },
     #[error("cluster {cluster} rejected this node ({reason}): {detail}")]
     Rejected { cluster: ClusterId, reason: &'static str, detail: String },
-    #[error("invalid settings for the cluster genesis: {0}")]
+    #[error("invalid settings for the cluster bootstrap: {0}")]
     Genesis(#[from] DecodeError),
 }
 
@@ -178,13 +178,13 @@ async fn take_step(
         }
         Step::Release => {
             let promise = held_promise(view);
-            tracing::warn!(cluster = %promise.cluster(), "releasing promise for a genesis that can never be adopted");
+            tracing::warn!(cluster = %promise.cluster(), "discarding bootstrap proposal that can never be committed");
             return superseded(state.release(promise));
         }
         Step::Abandon => {
             let promise = held_promise(view);
             let proposer = &promise.proposer().name;
-            tracing::warn!(proposer, cluster = %promise.cluster(), "bootstrap proposer is gone; abandoning its genesis");
+            tracing::warn!(proposer, cluster = %promise.cluster(), "bootstrap proposer is gone; abandoning its proposal");
             return superseded(state.abandon(promise));
         }
         Step::Drive => return drive(state, held_promise(view), reported).await,
@@ -250,7 +250,7 @@ async fn drive(
     let missing: Vec<String> = responses.into_iter().filter_map(Result::err).collect();
     if !missing.is_empty() {
         reported.log_status(
-            "waiting for the other initial members to promise the genesis".to_owned(),
+            "waiting for the other initial members to accept the bootstrap proposal".to_owned(),
             &missing,
         );
         return Ok(false);
@@ -259,7 +259,7 @@ async fn drive(
     if let Err(rejected) = state.adopt(promise)? {
         tracing::warn!(
             detail = rejected.detail,
-            "failed to adopt genesis: the promise was withdrawn"
+            "failed to commit bootstrap proposal: it was withdrawn"
         );
         return Ok(true);
     }

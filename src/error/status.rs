@@ -132,8 +132,8 @@ impl From<Failure> for Status {
 }
 
 /// Converts a failure into an in-band message, for a stream that continues.
-impl From<Failure> for v1::Rejection {
-    fn from(failure: Failure) -> v1::Rejection {
+impl From<Failure> for v1::Refusal {
+    fn from(failure: Failure) -> v1::Refusal {
         let status = Status::from(failure);
         let details = status.get_error_details();
         let info = details.error_info();
@@ -141,7 +141,7 @@ impl From<Failure> for v1::Rejection {
         let fields = details.bad_request().map(|bad| {
             bad.field_violations.iter().map(|violation| violation.field.clone()).collect()
         });
-        v1::Rejection {
+        v1::Refusal {
             code: i32::from(status.code()).unsigned_abs(),
             reason: info.map(|info| info.reason.clone()).unwrap_or_default(),
             message: status.message().to_owned(),
@@ -351,12 +351,12 @@ mod tests {
     fn stream_rejection_matches_status() {
         let leader = Target { node: NodeId(3), address: "host:1".into() };
         let rejection =
-            v1::Rejection::from(Failure::NotLeader { shard: ShardId(7), leader: Some(leader) });
+            v1::Refusal::from(Failure::NotLeader { shard: ShardId(7), leader: Some(leader) });
         assert_eq!((rejection.code, rejection.reason.as_str()), (14, "NOT_LEADER"));
         assert_eq!(rejection.metadata["leader_address"], "host:1");
         assert_eq!(rejection.retry_after_ms, Some(50));
         let original = Status::from(Failure::field("operations[3].key", "is empty"));
-        let passed = v1::Rejection::from(Failure::Forwarded(original));
+        let passed = v1::Refusal::from(Failure::Forwarded(original));
         assert_eq!((passed.code, passed.reason.as_str()), (3, "INVALID_ARGUMENT"));
         assert_eq!(passed.fields, ["operations[3].key"]);
     }

@@ -229,7 +229,7 @@ async fn assert_writer_is_limited_to_its_vault(cluster: &Cluster, own: VaultRef,
             node.ledger().write_stream(tokio_stream::iter(messages)).await.unwrap().into_inner();
         let mut rejections = Vec::new();
         while let Some(reply) = stream.message().await.unwrap() {
-            if let Some(v1::write_stream_response::Result::Rejection(rejection)) = reply.result {
+            if let Some(v1::write_stream_response::Result::Refusal(rejection)) = reply.result {
                 rejections.push((reply.correlation_id, rejection.reason));
             }
         }

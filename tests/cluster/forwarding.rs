@@ -216,7 +216,7 @@ async fn forwarded_request_keeps_trace_context_and_deadline() {
     let request = traced("streamed", tokio_stream::once(one), None);
     let mut replies = node.ledger().write_stream(request).await.unwrap().into_inner();
     let reply = replies.message().await.unwrap().unwrap();
-    assert!(matches!(reply.result, Some(Streamed::Reply(_))), "{reply:?}");
+    assert!(matches!(reply.result, Some(Streamed::Answer(_))), "{reply:?}");
     let arrived = bench.arrived("streamed", "/ledger.v1.WriteService/Write").await;
     assert_traced(&arrived);
     assert_within(&arrived, Duration::from_secs(6));

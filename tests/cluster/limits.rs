@@ -51,7 +51,7 @@ async fn streamed(node: &Node, vault: VaultRef) -> Streamed {
 }
 
 async fn assert_stream_is_rate_limited(node: &Node, vault: VaultRef) {
-    let Streamed::Rejection(rejection) = streamed(node, vault).await else {
+    let Streamed::Refusal(rejection) = streamed(node, vault).await else {
         panic!("the write was not rejected")
     };
     assert_eq!((rejection.code, rejection.reason.as_str()), (8, "RATE_LIMITED"));
@@ -102,7 +102,7 @@ async fn rate_limit_applies_per_namespace_with_retry_delay() {
     // The leader executed all of them and did not count them again.
     let node = cluster.node(leading);
     node.put(busy, "a", b"2").await.unwrap();
-    let Streamed::Reply(_) = streamed(&node, busy).await else { panic!("the write was rejected") };
+    let Streamed::Answer(_) = streamed(&node, busy).await else { panic!("the write was rejected") };
 
     // It also accepts requests beyond its own limit if another node has counted them.
     let limited = assert_counts(&cluster, leading, busy).await;
@@ -202,7 +202,7 @@ async fn write_streams_are_limited_per_node_without_locking_out_bulk_transfers()
         let one = v1::WriteStreamRequest { correlation_id: 7, timeout_ms: 0, write: Some(write) };
         requests.send(one).await.unwrap();
         let reply = replies.message().await.unwrap().unwrap();
-        assert!(matches!(reply.result, Some(Streamed::Reply(_))), "{reply:?}");
+        assert!(matches!(reply.result, Some(Streamed::Answer(_))), "{reply:?}");
     }
     streams.pop_first();
     eventually("the closed stream frees its slot", async || {

@@ -47,7 +47,7 @@ impl Client {
             shard: ShardId(reply.shard_id.unwrap_or_default().id.into()),
             owner_epoch: reply.owner_epoch,
             duration_ms: reply.duration_ms,
-            blocker: Some(reply.blocker).filter(|text| !text.is_empty()),
+            blocker: Some(reply.obstacle).filter(|text| !text.is_empty()),
             steps: reply.steps,
         })
     }
@@ -94,14 +94,14 @@ impl Client {
     ) -> Result<Result<ShardId, String>, ClientError> {
         let request = v1::CreateSiblingShardRequest { shard_id: Some(wire_shard(shard)) };
         let reply = self.transport.call(method::CREATE_SIBLING_SHARD, None, &request).await?;
-        Ok(reply.shard_id.map(|shard| ShardId(shard.id.into())).ok_or(reply.blocker))
+        Ok(reply.shard_id.map(|shard| ShardId(shard.id.into())).ok_or(reply.obstacle))
     }
 
     /// Removes an empty shard. Returns the reason if it cannot be removed.
     pub async fn remove_shard(&self, shard: ShardId) -> Result<Option<String>, ClientError> {
         let request = v1::RemoveShardRequest { shard_id: Some(wire_shard(shard)) };
         let reply = self.transport.call(method::REMOVE_SHARD, None, &request).await?;
-        Ok(Some(reply.blocker).filter(|text| !text.is_empty()))
+        Ok(Some(reply.obstacle).filter(|text| !text.is_empty()))
     }
 }
 

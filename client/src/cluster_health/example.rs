@@ -18,7 +18,7 @@ pub(super) fn replies(nodes: u64, down: &[u64], shards: &[&[u64]]) -> Vec<NodeSt
         node_id,
         name: (node_id - 1).to_string(),
         address: format!("n{node_id}:1"),
-        last_contact_seconds: if down.contains(&node_id) { 35 } else { 0 },
+        silent_seconds: if down.contains(&node_id) { 35 } else { 0 },
         ..v1::KnownNode::default()
     });
     let known: Vec<v1::KnownNode> = known.collect();

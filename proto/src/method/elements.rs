@@ -317,8 +317,8 @@ mod tests {
     fn count_includes_map_entries() {
         let metadata = (0..5).map(|number| (number.to_string(), "value".to_owned())).collect();
         let rejection =
-            v1::Rejection { metadata, fields: vec!["a".into(), "b".into()], ..Default::default() };
-        let result = Some(v1::write_stream_response::Result::Rejection(rejection));
+            v1::Refusal { metadata, fields: vec!["a".into(), "b".into()], ..Default::default() };
+        let result = Some(v1::write_stream_response::Result::Refusal(rejection));
         let response = v1::WriteStreamResponse { result, ..Default::default() };
         assert_eq!(elements(&response), 1 + 5 + 2);
     }
