@@ -18,6 +18,9 @@ use super::{
 const ATTEMPTS_MAX: usize = 4_096;
 /// Maximum number of replicas that are created concurrently. Each blocks a thread on an fsync.
 const CREATIONS_MAX: usize = 32;
+/// Maximum number of replicas that are destroyed concurrently. A node confirms one entity at a time with `_system`, so
+/// thousands of tombstones would otherwise queue ahead of the confirmations for vault moves and new replicas.
+const DESTRUCTIONS_MAX: usize = 16;
 
 /// The settings of a node that controllers depend on.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -75,10 +78,11 @@ impl Subject {
         }
         found.extend(replicas::scan(node).into_iter().map(Subject::Replica));
         found.extend(membership::scan(node).into_iter().map(Subject::Membership));
-        for tombstone in tombstones::scan(node) {
-            found.push(Subject::RemovedReplica(tombstone.shard, tombstone.replica_id));
-            found.push(Subject::Tombstones);
-        }
+        let removed = tombstones::scan(node);
+        found.extend((!removed.is_empty()).then_some(Subject::Tombstones));
+        let stored =
+            removed.iter().filter(|one| node.stored_replica(one.shard) == Some(one.replica_id));
+        found.extend(stored.map(|one| Subject::RemovedReplica(one.shard, one.replica_id)));
         found.extend(quorum_recovery::scan(node).into_iter().map(Subject::QuorumRecovery));
         found
     }
@@ -145,7 +149,11 @@ impl Subject {
     }
 
     pub(super) fn concurrency_max(self) -> usize {
-        if matches!(self, Subject::Replica(_)) { CREATIONS_MAX } else { ATTEMPTS_MAX }
+        match self {
+            Subject::Replica(_) => CREATIONS_MAX,
+            Subject::RemovedReplica(..) => DESTRUCTIONS_MAX,
+            _ => ATTEMPTS_MAX,
+        }
     }
 
     pub(super) fn backoff(self) -> Backoff {

@@ -3,8 +3,10 @@
 use ledger_meta_commands::BootstrapCluster;
 use ledger_proof::Threshold;
 use ledger_proof::system_entity::{
-    NodeEntity, NodeState, ShardEntity, ShardReplica, SystemEntity as _, node_key, shard_key,
+    NodeEntity, NodeState, ShardEntity, ShardReplica, SystemEntity as _, TombstoneEntity, node_key,
+    shard_key, tombstone_key,
 };
+use ledger_shard_core::effects::ReplicaStatus;
 use ledger_types::{ClusterId, ReplicaId, ShardId};
 
 use super::*;
@@ -122,4 +124,26 @@ fn scan_runs_only_after_a_change_or_the_interval() {
     assert_eq!([scans(10_001), scans(10_002)], [1, 0]);
     node.statuses.borrow_mut().insert(ShardId(1), Arc::default());
     assert_eq!(scans(10_003), 1);
+}
+
+/// The number of destructions that start on a node with 100 tombstones, of which `stored` still have a replica.
+fn destructions(stored: u64) -> usize {
+    let (mut scheduler, node) = setup(0);
+    for number in 1..=100 {
+        let (shard, replica_id) = (ShardId(number), ReplicaId(1000 + number));
+        let (id, store_id) = (node.id(), node.store());
+        let tombstone = TombstoneEntity { shard, replica_id, node: id, store_id, removed_at_ns: 0 };
+        node.set(tombstone_key(shard, replica_id), tombstone.encode());
+        if number <= stored {
+            let status = ReplicaStatus { shard, replica_id, ..ReplicaStatus::default() };
+            node.statuses.borrow_mut().insert(shard, Arc::new(status));
+        }
+    }
+    let started = started(&mut scheduler, &node, 0);
+    started.iter().filter(|subject| matches!(subject, Subject::RemovedReplica(..))).count()
+}
+
+#[test]
+fn destructions_start_only_for_stored_replicas_and_few_at_a_time() {
+    assert_eq!([0, 3, 100].map(destructions), [0, 3, 16]);
 }
