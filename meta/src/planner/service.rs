@@ -2,7 +2,8 @@
 //!
 //! Nodes report to every voter of `_system`, and every voter tracks the reports, so that a leader election restarts no
 //! timeout. Only the leader replies with instructions and plans. All state is soft: a voter that restarts measures
-//! every duration from its start, which can delay a change but never causes one early.
+//! every duration from its start, which can delay a change but never causes one early. The exception is a
+//! decommissioned node that has never reported to it, which counts as having been down when it was decommissioned.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -50,7 +51,7 @@ pub struct SystemLeader {
     pub term: u64,
 }
 
-/// What the caller must execute after a plan.
+/// Actions that the caller must execute after a planning round.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PlannerActions {
     /// Commands to propose to `_system`, most urgent first. A failed one needs no retry, because the next plan starts
@@ -77,6 +78,8 @@ pub struct Planner {
     connected_at: Option<Duration>,
     reports: ReportTable,
     departures: Departures,
+    /// Nodes that were draining at their last report.
+    reported_draining: BTreeSet<NodeId>,
     /// Present while this node leads `_system`.
     leadership: Option<Leadership>,
 }
@@ -87,12 +90,30 @@ struct Leadership {
     term: u64,
     plan: Option<Plan>,
     preferences: Preferences,
-    /// When each decommissioned node was first seen as such.
-    decommissioned_at: BTreeMap<NodeId, Duration>,
+    /// The decommissioned nodes, each with whether it has reported since. `None` before the term's first snapshot.
+    decommissioned: Option<BTreeMap<NodeId, bool>>,
     planned_revision: u64,
     skipped_plans: usize,
     /// The hot shard whose split is requested or running.
     split: Option<ShardLoad>,
+}
+
+impl Leadership {
+    /// Decommissioning an unresponsive node confirms its loss. One that has reported since may only be restarting.
+    fn confirmed_lost(
+        &mut self,
+        decommissioned: &BTreeSet<NodeId>,
+        reported_draining: &BTreeSet<NodeId>,
+    ) -> BTreeSet<NodeId> {
+        let has_reported = |node: &NodeId| match &self.decommissioned {
+            Some(known) => known.get(node) == Some(&true),
+            // An earlier leader decommissioned the node, at some time after its drain began.
+            None => reported_draining.contains(node),
+        };
+        let current = decommissioned.iter().map(|node| (*node, has_reported(node))).collect();
+        let current = self.decommissioned.insert(current);
+        current.iter().filter(|(_, has_reported)| !**has_reported).map(|(node, _)| *node).collect()
+    }
 }
 
 impl Planner {
@@ -103,6 +124,7 @@ impl Planner {
             connected_at: None,
             reports: ReportTable::new(Duration::ZERO),
             departures: Departures::default(),
+            reported_draining: BTreeSet::new(),
             leadership: None,
         }
     }
@@ -127,6 +149,18 @@ impl Planner {
         }
     }
 
+    /// Records that a node which may be decommissioned is still alive.
+    fn observe_liveness(&mut self, directory: &Directory, node: NodeId) {
+        match directory.node(node).is_some_and(|entity| entity.state == NodeState::Draining) {
+            true => self.reported_draining.insert(node),
+            false => self.reported_draining.remove(&node),
+        };
+        let decommissioned = self.leadership.as_mut().and_then(|one| one.decommissioned.as_mut());
+        if let Some(has_reported) = decommissioned.and_then(|known| known.get_mut(&node)) {
+            *has_reported = true;
+        }
+    }
+
     /// Handles a report. The caller must have authenticated `report.node`; everything else is validated here.
     pub fn receive(
         &mut self,
@@ -145,6 +179,7 @@ impl Planner {
             self.departures.cancel(node);
         }
         self.reports.receive(now, report);
+        self.observe_liveness(directory, node);
         let mut reply =
             ReportReply { leader: leader.map(|one| one.node), ..ReportReply::default() };
         let Some(Leadership { plan, preferences, .. }) = &mut self.leadership else { return reply };
@@ -200,21 +235,17 @@ impl Planner {
         mut metadata: PlacementMetadata,
     ) -> Option<ClusterSnapshot> {
         self.observe_leader(now, leader);
-        let Leadership { term, decommissioned_at, .. } = self.leadership.as_mut()?;
+        let leadership = self.leadership.as_mut()?;
         self.reports.observe(now, &metadata.nodes, &metadata.shards);
         metadata.moving.iter().for_each(|shard| self.reports.restart_cooldown(now, *shard));
-        decommissioned_at.retain(|node, _| metadata.decommissioned.contains(node));
-        // Decommissioning an unresponsive node confirms its loss. One that has reported since may only be restarting.
-        let confirmed_lost = metadata.decommissioned.iter().copied().filter(|node| {
-            let since = *decommissioned_at.entry(*node).or_insert(now);
-            self.reports.last_report_at(*node).is_none_or(|at| at <= since)
-        });
+        let confirmed_lost =
+            leadership.confirmed_lost(&metadata.decommissioned, &self.reported_draining);
         let settings = PlannerSettings {
             replication_factor: metadata.replication_factor,
             threshold: metadata.threshold,
             feature_level: metadata.feature_level,
             node_lost_after: self.config.node_lost_after,
-            confirmed_lost: confirmed_lost.collect(),
+            confirmed_lost,
             split_writes: self.config.split_writes,
         };
         let shutdowns = self.departures.blocked(now, &metadata.shards, &self.reports);
@@ -223,7 +254,7 @@ impl Planner {
                 Arc::make_mut(node).state = NodeState::Draining;
             }
         }
-        let (term, reports) = (*term, self.reports.clone());
+        let (term, reports) = (leadership.term, self.reports.clone());
         Some(ClusterSnapshot { now, metadata, reports, settings, term, shutdowns })
     }
 

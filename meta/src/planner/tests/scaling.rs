@@ -131,3 +131,36 @@ fn node_that_fails_during_decommission_gets_full_timeout_to_delete_its_data() {
     service.run(5);
     assert_eq!(service.cluster.nodes[3].state, NodeState::Removed);
 }
+
+#[test]
+fn election_does_not_confirm_loss_of_node_that_failed_during_decommission() {
+    let mut service = service(4, &[&[1, 2, 3], &[1, 2, 4]]);
+    service.decommission(4);
+    service.snapshot();
+    service.run(5);
+    service.cluster.down.insert(NodeId(4));
+    service.elect(2);
+    service.run(600);
+    assert_eq!(service.waits(), [(WaitReason::DataDeletion { node: NodeId(4) }, Some(300))]);
+}
+
+#[test]
+fn node_that_was_down_before_decommission_is_removed_soon_despite_election() {
+    let mut service = service(4, &[&[1, 2, 3], &[1, 2, 4]]);
+    service.cluster.down.insert(NodeId(4));
+    service.decommission(4);
+    service.elect(2);
+    service.run(40);
+    assert_eq!(service.cluster.nodes[3].state, NodeState::Removed);
+}
+
+#[test]
+fn decommission_confirms_loss_of_node_that_failed_during_drain() {
+    let mut service = service(4, &[&[1, 2, 3], &[1, 2, 4]]);
+    service.cluster.set_state(4, NodeState::Draining);
+    service.run(5);
+    service.cluster.down.insert(NodeId(4));
+    service.decommission(4);
+    service.run(40);
+    assert_eq!(service.cluster.nodes[3].state, NodeState::Removed);
+}
