@@ -3,6 +3,9 @@
 //! It may if every shard with a replica in the store, and `_system`, has a quorum of healthy voters on other nodes.
 //! That quorum intersects every quorum that acknowledged a write, so another node has each acknowledged write.
 //!
+//! The node's signing key is deleted with the store. The other voters of `_system` must therefore also meet the
+//! signature threshold: otherwise they could never sign the trust bundle that names the replacement node.
+//!
 //! No lock is needed between nodes that are corrupt at the same time. A node marks its store before it requests
 //! reports, and a marked store never reports a healthy voter. So of any two such nodes, at least one does not count the
 //! other, as in Dekker's algorithm.
@@ -10,6 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use ledger_proof::Threshold;
 use ledger_proof::system_entity::ShardEntity;
 use ledger_shard_core::effects::{ReplicaStatus, SnapshotPhase};
 use ledger_types::{NodeId, ReplicaId, ShardId};
@@ -24,6 +28,8 @@ pub struct QuorumReport {
     pub node: NodeId,
     /// `_system`, and every shard with a replica in the corrupt store.
     pub shards: Vec<ShardQuorum>,
+    /// The cluster's fixed signature threshold; 0 if a majority suffices.
+    pub signers_min: u32,
 }
 
 /// One node's view of a shard.
@@ -44,6 +50,7 @@ impl QuorumReport {
         corrupt: NodeId,
         shards: &[Arc<ShardEntity>],
         healthy: &BTreeMap<ShardId, ReplicaId>,
+        threshold: Threshold,
     ) -> QuorumReport {
         // The replacement node needs `_system` to join.
         let affected = shards
@@ -57,7 +64,11 @@ impl QuorumReport {
                     .replica_on(node)
                     .is_some_and(|own| healthy.get(&shard.id) == Some(&own.replica_id)),
         });
-        QuorumReport { node, shards: shards.collect() }
+        let signers_min = match threshold {
+            Threshold::Majority => 0,
+            Threshold::Fixed(count) => count.into(),
+        };
+        QuorumReport { node, shards: shards.collect(), signers_min }
     }
 }
 
@@ -83,6 +94,10 @@ pub enum ReplacementBlocker {
         "shard {shard} has {healthy} healthy voters on other nodes, but its quorum is {quorum}"
     )]
     NoQuorum { shard: ShardId, healthy: usize, quorum: usize },
+    #[error(
+        "_system has {healthy} healthy voters on other nodes, but the signature threshold is {required}"
+    )]
+    TooFewSigners { healthy: usize, required: usize },
 }
 
 /// Checks that a corrupt store may be discarded. The reports must have been requested after the store was marked. If
@@ -99,11 +114,15 @@ pub fn check_quorums(reports: &[QuorumReport]) -> Result<(), ReplacementBlocker>
     if !voter_sets.iter().any(|(shard, _)| *shard == ShardId::SYSTEM) {
         return Err(ReplacementBlocker::NoReports);
     }
+    let required = reports.iter().map(|report| report.signers_min as usize).max().unwrap_or(0);
     for (shard, voters) in voter_sets {
         let healthy = voters.iter().filter(|node| healthy.contains(&(shard, **node))).count();
         let quorum = voters.len() / 2 + 1;
         if healthy < quorum {
             return Err(ReplacementBlocker::NoQuorum { shard, healthy, quorum });
+        }
+        if shard == ShardId::SYSTEM && healthy < required {
+            return Err(ReplacementBlocker::TooFewSigners { healthy, required });
         }
     }
     Ok(())
@@ -131,7 +150,7 @@ mod tests {
     /// The report of a node whose replicas are all healthy.
     fn report(node: u64, corrupt: u64, shards: &[Arc<ShardEntity>]) -> QuorumReport {
         let healthy = shards.iter().map(|shard| (shard.id, ReplicaId(node))).collect();
-        QuorumReport::new(NodeId(node), NodeId(corrupt), shards, &healthy)
+        QuorumReport::new(NodeId(node), NodeId(corrupt), shards, &healthy, Threshold::Majority)
     }
 
     fn check(shards: &[Arc<ShardEntity>], healthy: &[u64]) -> Result<(), ReplacementBlocker> {
@@ -173,10 +192,28 @@ mod tests {
     }
 
     #[test]
+    fn replacement_keeps_key_that_signature_threshold_needs() {
+        let check = |voters: &[&[u64]], nodes: &[u64], count| {
+            let (shards, threshold) = (metadata(voters), Threshold::Fixed(count));
+            let report = |&node: &u64| {
+                let healthy = shards.iter().map(|shard| (shard.id, ReplicaId(node))).collect();
+                QuorumReport::new(NodeId(node), NodeId(CORRUPT), &shards, &healthy, threshold)
+            };
+            check_quorums(&nodes.iter().map(report).collect::<Vec<_>>())
+        };
+        let blocked = Err(ReplacementBlocker::TooFewSigners { healthy: 2, required: 3 });
+        assert_eq!(check(&[&[1, 2, 3]], &[2, 3], 3), blocked);
+        assert_eq!(check(&[&[1, 2, 3]], &[2, 3], 2), Ok(()));
+        // The voters of a data shard are replaced without their signatures.
+        assert_eq!(check(&[&[2, 3, 4], &[1, 2, 3]], &[2, 3, 4], 3), Ok(()));
+    }
+
+    #[test]
     fn replica_from_an_earlier_membership_does_not_count() {
         let healthy = BTreeMap::from([(ShardId::SYSTEM, ReplicaId(1002))]);
         let shards = metadata(&[&[1, 2, 3]]);
-        let report = QuorumReport::new(NodeId(2), NodeId(CORRUPT), &shards, &healthy);
+        let report =
+            QuorumReport::new(NodeId(2), NodeId(CORRUPT), &shards, &healthy, Threshold::Majority);
         assert!(!report.shards[0].is_healthy_voter);
     }
 

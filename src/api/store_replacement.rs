@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use ledger_meta::store_replacement::{QuorumReport, is_healthy_voter};
+use ledger_proof::Threshold;
 use ledger_proof::system_entity::NodeState;
 use ledger_proto::internal::store_replacement_server::StoreReplacement;
 use ledger_proto::internal::{self, CheckQuorumsRequest, CheckQuorumsResponse, Proof};
@@ -33,14 +34,18 @@ impl StoreReplacement for StoreReplacementService {
         let credentials = &self.context.peers.local().credentials;
         let statement = Statement::new(Purpose::CheckQuorums, store, &challenge);
         if !credentials.has_join_secret(&statement, &Proof { mac, ..Proof::default() }) {
-            return Err(Failure::field("mac", "mac was not made with the join secret").into());
+            return Err(
+                Failure::field("mac", "mac failed verification with the join secret").into()
+            );
         }
         // A node does not report to itself: its check must have the same result before it starts to serve.
         let corrupt = (self.context.directory.copy.node_of_store(store))
             .filter(|node| {
                 node.state != NodeState::Removed && node.id != self.context.identity.node
             })
-            .ok_or_else(|| Failure::field("store_id", "store_id is not that of another member"))?;
+            .ok_or_else(|| {
+                Failure::field("store_id", "store_id does not belong to another cluster member")
+            })?;
         let context = self.context.clone();
         let reporting = tokio::task::spawn_blocking(move || report(&context, corrupt.id));
         let report = reporting.await.map_err(|_| Failure::Draining)?.encode_to_vec();
@@ -52,7 +57,9 @@ impl StoreReplacement for StoreReplacementService {
 
 fn report(context: &NodeContext, corrupt: NodeId) -> internal::QuorumReport {
     let (own, shards) = (context.identity.node, context.directory.copy.shards());
-    let report = QuorumReport::new(own, corrupt, &shards, &healthy_voters(context));
+    let bundle = context.directory.copy.trust_bundle();
+    let threshold = bundle.map_or(Threshold::Majority, |bundle| bundle.threshold);
+    let report = QuorumReport::new(own, corrupt, &shards, &healthy_voters(context), threshold);
     let voters = report.shards.iter().flat_map(|shard| shard.voter_sets.iter().flatten());
     let others: BTreeSet<NodeId> = voters.copied().filter(|node| *node != corrupt).collect();
     let voter_set = |nodes: &Vec<NodeId>| internal::VoterSet {
@@ -67,6 +74,7 @@ fn report(context: &NodeContext, corrupt: NodeId) -> internal::QuorumReport {
         node: own.0,
         shards: shards.collect(),
         addresses: others.into_iter().filter_map(|node| context.directory.address(node)).collect(),
+        signers_min: report.signers_min,
     }
 }
 

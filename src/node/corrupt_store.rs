@@ -166,5 +166,80 @@ fn from_wire(report: internal::QuorumReport) -> QuorumReport {
         voter_sets: shard.voter_sets.into_iter().map(voter_set).collect(),
         is_healthy_voter: shard.is_healthy_voter,
     });
-    QuorumReport { node: NodeId(report.node), shards: shards.collect() }
+    let (node, signers_min) = (NodeId(report.node), report.signers_min);
+    QuorumReport { node, shards: shards.collect(), signers_min }
+}
+
+#[cfg(test)]
+mod tests {
+    use ledger_proto::internal::CheckQuorumsResponse;
+    use ledger_proto::internal::store_replacement_server::{
+        StoreReplacement, StoreReplacementServer,
+    };
+    use tokio::net::TcpListener;
+    use tokio_stream::wrappers::TcpListenerStream;
+    use tonic::{Request, Response, Status};
+
+    use super::*;
+
+    const STORE: StoreId = StoreId([1; 16]);
+    const SECRET: &str = "the secret of this cluster";
+
+    /// Makes the MAC of a response from the request and the encoded report.
+    type Authenticate = fn(&CheckQuorumsRequest, &[u8]) -> Vec<u8>;
+
+    /// A host at a peer's address that claims to be a healthy quorum by itself.
+    struct Host(Authenticate);
+
+    #[tonic::async_trait]
+    impl StoreReplacement for Host {
+        async fn check_quorums(
+            &self,
+            request: Request<CheckQuorumsRequest>,
+        ) -> Result<Response<CheckQuorumsResponse>, Status> {
+            let voter_sets = vec![internal::VoterSet { nodes: vec![2] }];
+            let system = internal::ShardQuorum { shard: 0, voter_sets, is_healthy_voter: true };
+            let report =
+                internal::QuorumReport { node: 2, shards: vec![system], ..Default::default() };
+            let report = report.encode_to_vec();
+            let mac = (self.0)(request.get_ref(), &report);
+            Ok(Response::new(CheckQuorumsResponse { report, mac }))
+        }
+    }
+
+    fn mac(secret: &str, store: StoreId, challenge: &[u8], report: &[u8]) -> Vec<u8> {
+        let statement = Statement::new(Purpose::QuorumReport, store, challenge).with(report);
+        JoinSecret::parse(secret.as_bytes()).unwrap().mac(&statement)
+    }
+
+    async fn check(authenticate: Authenticate) -> Result<(), ReplacementBlocker> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let peers = PeerSource::Listed(vec![listener.local_addr().unwrap().to_string()]);
+        let service = StoreReplacementServer::new(Host(authenticate));
+        let server = tonic::transport::Server::builder().add_service(service);
+        tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
+        let secret = JoinSecret::parse(SECRET.as_bytes());
+        QuorumCheck { store: STORE, peers, secret }.run().await
+    }
+
+    #[tokio::test]
+    async fn quorum_check_ignores_report_with_wrong_mac() {
+        let valid = check(|request, report| mac(SECRET, STORE, &request.challenge, report));
+        assert_eq!(valid.await, Ok(()));
+        let forgeries: [(&str, Authenticate); 6] = [
+            ("no MAC", |_, _| Vec::new()),
+            ("reflected MAC", |request, _| request.mac.clone()),
+            ("other secret", |request, report| {
+                mac("the secret of another cluster", STORE, &request.challenge, report)
+            }),
+            ("other store", |request, report| {
+                mac(SECRET, StoreId([2; 16]), &request.challenge, report)
+            }),
+            ("replayed response", |_, report| mac(SECRET, STORE, &draw_challenge(), report)),
+            ("modified report", |request, _| mac(SECRET, STORE, &request.challenge, &[])),
+        ];
+        for (name, forge) in forgeries {
+            assert_eq!(check(forge).await, Err(ReplacementBlocker::NoReports), "{name}");
+        }
+    }
 }

@@ -2,8 +2,14 @@
 //! without it.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use ledger::membership::proof::{Credentials, JoinSecret, Purpose, Statement, draw_challenge};
+use ledger_proof::NodeKey;
+use ledger_proto::internal::CheckQuorumsRequest;
+use ledger_proto::internal::store_replacement_client::StoreReplacementClient;
 use ledger_shard::{Family, StateView as _, Store, StoreView};
+use ledger_types::StoreId;
 use rand::rngs::StdRng;
 use rand::{RngCore as _, SeedableRng as _};
 
@@ -201,6 +207,43 @@ async fn corrupt_store_is_kept_until_lost_node_is_rebuilt() {
     cluster.start_empty(lost);
     restart_after_exit(&mut cluster, corrupt, "the store is corrupt", &old).await;
     assert_written(&cluster, corrupt, &vaults).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn corrupt_store_is_kept_if_signature_threshold_needs_its_key() {
+    let settings = [SHORT_TICK, ("LEDGER_SHARDS", "1"), ("LEDGER_SIGNATURE_THRESHOLD", "all")];
+    let (mut cluster, client, vaults) = written(&settings, 1).await;
+    let old = summary(&cluster, 0).await.store_id;
+    cluster.servers[0].kill();
+    let data_dir = cluster.servers[0].spec().data_dir.clone();
+    assert!(flip(&data_dir, "latest", &value(vaults[0], 20)) > 0, "no value is in files");
+    cluster.servers[0].resume().unwrap();
+    write(&client, vaults[0], 20, value(vaults[0], 20)).await;
+    let is_blocked = async || logged(&cluster.servers[0], "but the signature threshold is 3");
+    until("the replacement is blocked", is_blocked, |count| *count > 0).await;
+    assert_eq!(summary(&cluster, 0).await.store_id, old);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn quorum_report_requires_join_secret() {
+    let (cluster, ..) = written(&[SHORT_TICK, ("LEDGER_SHARDS", "1")], 1).await;
+    let store = StoreId::from_hex(&summary(&cluster, 0).await.store_id).unwrap();
+    let address = format!("http://{}", cluster.servers[1].address());
+    let peer = StoreReplacementClient::connect(address).await.unwrap();
+    let request = async |secret: Option<JoinSecret>| {
+        let challenge = draw_challenge();
+        let statement = Statement::new(Purpose::CheckQuorums, store, &challenge);
+        let credentials = Credentials::new(Arc::new(NodeKey::from_seed(&[1; 32])), secret);
+        let mac = credentials.prove(&statement, &challenge).mac;
+        let request = CheckQuorumsRequest { store_id: store.0.to_vec(), challenge, mac };
+        peer.clone().check_quorums(request).await
+    };
+    let secret = JoinSecret::read(&cluster.directory("secret").join("join-secret")).unwrap();
+    eventually("the peer reports", async || request(Some(secret.clone())).await).await;
+    for wrong in [None, JoinSecret::parse(b"the secret of another cluster")] {
+        let status = request(wrong).await.unwrap_err();
+        assert!(status.message().contains("not made with the join secret"), "{status}");
+    }
 }
 
 /// How many times a server has logged these words.
