@@ -185,7 +185,7 @@ impl NodeContext {
         Redundancy::read(&self.reader, &self.directory.copy).filter(|_| self.has_quorum())
     }
 
-    /// Shards with fewer voters than configured; 0 if this node cannot tell.
+    /// Shards with fewer voters than configured; 0 if unknown on this node.
     pub fn under_replicated_shards(&self) -> usize {
         self.redundancy().map_or(0, |wanted| wanted.under_replicated_shards(&self.directory.copy))
     }

@@ -168,7 +168,7 @@ pub enum Failure {
     #[error(
         "permission denied for {identity}{}: requires {}",
         scope.map(|scope| format!(" on {scope}")).unwrap_or_default(),
-        needed(*permission)
+        required_roles(*permission)
     )]
     NotPermitted {
         identity: String,
@@ -229,7 +229,7 @@ fn field_message(field: &str, problem: &str) -> String {
 }
 
 /// Describes the roles that have a permission, for error messages.
-fn needed(permission: Permission) -> String {
+fn required_roles(permission: Permission) -> String {
     if permission == Permission::Member {
         return "authentication as a cluster node".to_owned();
     }

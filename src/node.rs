@@ -47,7 +47,7 @@ use crate::signing::quarantine::QuarantineError;
 /// How long a stopping node waits for the latest commit index of its shards. A heartbeat arrives at least this often.
 const COMMIT_INDEX_WAIT: Duration = Duration::from_millis(300);
 /// Timeout for leadership transfers during shutdown.
-const TRANSFER_TIME_MAX: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for draining open requests during shutdown.
 const DRAIN_TIME: Duration = Duration::from_secs(6);
 /// Timeout for the drain and the rest of the shutdown. Acknowledged writes are already durable, so aborting is safe.
@@ -70,7 +70,7 @@ pub enum NodeError {
     /// `LEDGER_TLS_DIR` cannot be used.
     #[error("failed to load the node's TLS certificate")]
     Certificates(#[from] CertificateError),
-    #[error("cluster membership error")]
+    #[error("failed to establish or keep cluster membership")]
     Peers(#[from] StateError),
     #[error("the node was decommissioned")]
     Retired,
@@ -111,7 +111,7 @@ pub fn run(config: Config) -> Result<(), NodeError> {
 }
 
 fn run_store(mut config: Config) -> Result<(), NodeError> {
-    let descriptors = Descriptors::of(descriptors::raise_limit());
+    let descriptors = Descriptors::from_limit(descriptors::raise_limit());
     config.connections_max = config.connections_max.min(descriptors.grpc);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(config.worker_threads)
@@ -146,7 +146,7 @@ fn run_store(mut config: Config) -> Result<(), NodeError> {
         .map_err(|source| NodeError::Store { path: config.data_dir.clone(), source })?;
     let store = Arc::new(store);
     let ended = runtime.block_on(serve(config, descriptors, store.clone(), signals));
-    retired::judge(ended, &store)
+    retired::map_exit_result(ended, &store)
 }
 
 async fn serve(
@@ -214,7 +214,7 @@ async fn serve(
     running.context.snapshots.close();
     running.context.fetcher.close();
     // A client that holds a stream open must not delay the stop.
-    let _ = tokio::time::timeout(DRAIN_TIME, drained(server)).await;
+    let _ = tokio::time::timeout(DRAIN_TIME, join_listener(server)).await;
     http.abort();
     running.stop().await?;
     // Everything is durable; the next start continues to reclaim disk space.
@@ -259,7 +259,7 @@ async fn listener_ended<G, H>(grpc: &mut JoinHandle<G>, http: &mut JoinHandle<H>
 }
 
 /// Waits for a listener to exit. A handle that has already completed must not be polled again.
-async fn drained<T>(listener: JoinHandle<T>) {
+async fn join_listener<T>(listener: JoinHandle<T>) {
     if !listener.is_finished() {
         let _ = listener.await;
     }
@@ -304,9 +304,9 @@ fn open_peers(
 async fn leave(context: &NodeContext) {
     context.draining.store(true, Ordering::Relaxed);
     context.reporter.stop();
-    drain_leadership(&context.shards, TRANSFER_TIME_MAX, |_| true).await;
-    // A follower learns from the next heartbeat that its last entries are committed. Without it, the local replica of a
-    // shard that is idle after the restart would stay behind.
+    drain_leadership(&context.shards, TRANSFER_TIMEOUT, |_| true).await;
+    // Wait for the next heartbeat, which carries the commit index. Otherwise the local replica would not apply its last
+    // entries after the restart if the shard is idle.
     tokio::time::sleep(COMMIT_INDEX_WAIT).await;
     wait_to_leave(context).await;
 }
@@ -325,7 +325,7 @@ async fn wait_to_leave(context: &NodeContext) {
         "delaying shutdown until no shard needs this node for its quorum"
     );
     match tokio::time::timeout(time_max, context.reporter.leave_granted()).await {
-        Ok(()) => info!("no shard needs this node for its quorum any more"),
+        Ok(()) => info!("all shards have a quorum without this node"),
         Err(_) => warn!("timed out waiting for a safe shutdown; shards may lose their quorum"),
     }
 }
@@ -360,7 +360,7 @@ mod tests {
         let mut http = tokio::spawn(std::future::pending::<()>());
         let ended = listener_ended(&mut grpc, &mut http).await;
         assert!(matches!(ended, NodeError::ListenerEnded { listener: "gRPC" }), "{ended}");
-        drained(grpc).await;
+        join_listener(grpc).await;
         http.abort();
     }
 }

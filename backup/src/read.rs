@@ -145,7 +145,7 @@ impl<R: Read> Files<'_, R> {
         let mut lineage = trusted.map(|trusted| Lineage::new(trusted, &bundle));
         let (keys, proof) = (cluster_keys(), self.expect(CLUSTER)?);
         let proofs = [sha256(&bytes), sha256(&proof)];
-        let values = proved(&proof, &bundle, &keys, CLUSTER)?;
+        let values = proved_entities(&proof, &bundle, &keys, CLUSTER)?;
         let cluster: ClusterEntity = entity(&values, 0, CLUSTER)?;
         let SequenceEntity { next: next_namespace } = entity(&values, 1, CLUSTER)?;
         let (mut largest_blocks, mut last_headers) = (BTreeMap::new(), BTreeMap::new());
@@ -291,7 +291,7 @@ fn tip_values(
 }
 
 /// Like `tip_values`, for a proof of exactly these `_system` entities.
-fn proved(
+fn proved_entities(
     proof: &[u8],
     bundle: &TrustBundle,
     keys: &[String],
@@ -324,7 +324,7 @@ fn vault_metadata(
     vault: VaultRef,
     name: &str,
 ) -> Result<VaultMetadata, ReadError> {
-    let values = proved(proof, bundle, &vault_metadata_keys(vault), name)?;
+    let values = proved_entities(proof, bundle, &vault_metadata_keys(vault), name)?;
     let (namespace, vault) = (entity(&values, 0, name)?, entity(&values, 1, name)?);
     Ok(VaultMetadata::new(&namespace, &vault, entity(&values, 2, name)?))
 }

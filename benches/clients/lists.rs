@@ -12,7 +12,7 @@ use crate::Failure;
 
 /// Default number of relationships in the vault.
 pub(crate) const RELATIONSHIPS: u64 = 1_000_000;
-/// Relationships of a resource: the size of one list.
+/// Number of relationships per resource, which is the length of each list.
 const PER_RESOURCE: u64 = 1_000;
 /// Relationships in one transaction of the import.
 const CHUNK: u64 = 1_000;

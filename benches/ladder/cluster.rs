@@ -64,7 +64,7 @@ impl Outbox for DirectNetwork {
 struct NullListener;
 
 impl BlockListener for NullListener {
-    fn blocks(&self, _: &[NewBlock]) {}
+    fn on_blocks(&self, _: &[NewBlock]) {}
 }
 
 pub(crate) struct Cluster {

@@ -11,7 +11,7 @@ use crate::{Failure, ledger};
 const README: &str = "benches/README.md";
 const CHART: &str = "benches/peers.svg";
 
-/// Fails if the README cannot be updated, so that no long run is lost to that.
+/// Fails if the README cannot be updated, so that a long run does not lose its results.
 pub(crate) fn check() -> Result<(), Failure> {
     readme_with("").map(drop)
 }

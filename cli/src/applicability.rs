@@ -1,4 +1,4 @@
-//! Which options apply to which command, for the rules that clap cannot express.
+//! Validation of options per command, for the rules that clap cannot express.
 //!
 //! clap accepts global options with every command, and has no conflicts that depend on a value. An option given on the
 //! command line that would have no effect is an error. Two cases only cause a warning, because scripts pass the same

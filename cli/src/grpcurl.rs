@@ -96,7 +96,7 @@ pub(crate) fn rejection(arguments: &[String]) -> Option<String> {
     parse(arguments).err().map(|error| error.to_string())
 }
 
-/// Parses flags as the original accepts them: with one dash or two, and values after a space or `=`.
+/// Parses flags as the upstream `grpcurl` accepts them: with one dash or two, and values after a space or `=`.
 fn parse(arguments: &[String]) -> Result<Options, CallError> {
     let usage = |what: &str| CallError::Usage(what.to_owned());
     let (mut options, mut plain, mut words) = (Options::default(), false, Vec::new());
@@ -318,7 +318,7 @@ impl Decoder for Dynamic {
 mod tests {
     use super::*;
 
-    fn parsed(line: &str) -> Result<Options, String> {
+    fn parse_line(line: &str) -> Result<Options, String> {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         parse(&words).map_err(|error| error.to_string())
     }
@@ -327,11 +327,11 @@ mod tests {
     fn flags_parse_like_the_original() {
         let (address, what) = ("h:1".to_owned(), "a.B/C".to_owned());
         let plain = Options { address, what, ..Options::default() };
-        assert_eq!(parsed("-plaintext h:1 a.B/C"), Ok(plain));
+        assert_eq!(parse_line("-plaintext h:1 a.B/C"), Ok(plain));
         for line in ["--plaintext -d {} h:1 a.B/C", "-d={} h:1 -plaintext a.B/C"] {
-            assert_eq!(parsed(line).unwrap().data.as_deref(), Some("{}"), "{line}");
+            assert_eq!(parse_line(line).unwrap().data.as_deref(), Some("{}"), "{line}");
         }
-        let time = parsed("-plaintext -max-time 1.5 h:1 list").unwrap().time_max;
+        let time = parse_line("-plaintext -max-time 1.5 h:1 list").unwrap().time_max;
         assert_eq!(time, Some(Duration::from_millis(1_500)));
         for (line, words) in [
             ("h:1 list", "specify -plaintext"),
@@ -343,7 +343,7 @@ mod tests {
             ("-plaintext -d {} h:1 list", "-d has no effect"),
             ("-plaintext -d {} -d {} h:1 a.B/C", "-d is specified twice"),
         ] {
-            let error = parsed(line).unwrap_err();
+            let error = parse_line(line).unwrap_err();
             assert!(error.contains(words) && error.contains("usage:"), "{line}: {error}");
         }
     }

@@ -26,7 +26,7 @@ pub(crate) enum EntityValue {
 }
 
 impl EntityValue {
-    pub(crate) fn of(value: &[u8]) -> EntityValue {
+    pub(crate) fn from_bytes(value: &[u8]) -> EntityValue {
         match std::str::from_utf8(value) {
             Ok(text) => EntityValue::Text(text.to_owned()),
             Err(_) => EntityValue::Hex(hex::encode(value)),
@@ -65,7 +65,7 @@ mod tests {
             value: Option<EntityValue>,
         }
         let item = |value: Option<&[u8]>| {
-            compact(&Item { id: Id((1 << 53) + 1), value: value.map(EntityValue::of) })
+            compact(&Item { id: Id((1 << 53) + 1), value: value.map(EntityValue::from_bytes) })
         };
         assert_eq!(item(None), r#"{"id":"9007199254740993"}"#);
         assert_eq!(item(Some(b"a")), r#"{"id":"9007199254740993","value":"a"}"#);

@@ -36,7 +36,7 @@ pub(crate) struct ClusterStatus {
     pub(crate) nodes: Vec<Node>,
     /// All shards, sorted by number.
     pub(crate) shards: Vec<Shard>,
-    /// What replica placement is waiting for or blocked by. Empty if the leader of `_system` did not respond.
+    /// Conditions that delay or block replica placement. Empty if the leader of `_system` did not respond.
     pub(crate) waits: Vec<Wait>,
     /// The replicas on responding nodes, sorted by shard. There may be many, so only `status` prints them.
     #[serde(skip)]
@@ -50,10 +50,10 @@ impl ClusterStatus {
     /// Queries all nodes. Fails if none responds.
     pub(crate) async fn query(global: &GlobalOptions) -> Result<(Client, ClusterStatus), Failure> {
         let (client, responses) = survey::query_all_nodes(global).await?;
-        Ok((client, ClusterStatus::of(&responses)))
+        Ok((client, ClusterStatus::from_responses(&responses)))
     }
 
-    pub(crate) fn of(responses: &[NodeStatusResult]) -> ClusterStatus {
+    pub(crate) fn from_responses(responses: &[NodeStatusResult]) -> ClusterStatus {
         let health = ClusterHealth::of(responses);
         let errors: Vec<(&str, &ClientError)> = responses
             .iter()
@@ -72,7 +72,10 @@ impl ClusterStatus {
             unidentified.map(|(address, error)| Node::unidentified(address, error)).collect();
         let statuses = responses.iter().filter_map(|one| one.status.as_ref().ok());
         ClusterStatus {
-            waits: statuses.flat_map(|status| &status.placement_waits).map(Wait::of).collect(),
+            waits: statuses
+                .flat_map(|status| &status.placement_waits)
+                .map(Wait::from_proto)
+                .collect(),
             summary: health.headline(),
             severity: health.severity(),
             shards: health.shards.iter().map(Shard::of_health).collect(),
@@ -150,7 +153,7 @@ mod tests {
         let mut responses = replies(3, &[1], &[&[1, 2, 3], &[1, 2, 3], &[2, 3]]);
         let error = || ClientError::Malformed("timeout");
         responses.push(NodeStatusResult { address: "other:1".to_owned(), status: Err(error()) });
-        let status = ClusterStatus::of(&responses);
+        let status = ClusterStatus::from_responses(&responses);
         assert_eq!([0, 2, 3].map(|shard| status.replicas_of(shard).len()), [2, 2, 0]);
         assert_eq!(status.unidentified.len(), 1);
         assert!(status.fallback_warning(&error()).contains("data from 2 of 3 nodes"));

@@ -214,7 +214,7 @@ struct KeyFields<'a> {
 }
 
 impl KeyFields<'_> {
-    fn of(key: &[u8]) -> KeyFields<'_> {
+    fn from_key(key: &[u8]) -> KeyFields<'_> {
         let relationship = StateKey::as_relationship(key).map(|(resource, relation, subject)| {
             RelationshipFields { resource, relation, subject }
         });

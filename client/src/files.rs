@@ -23,7 +23,7 @@ const DIRECTORY_MODE: u32 = 0o700;
 /// Maximum bytes of the destination name used in the temporary file name. File systems limit names to 255 bytes.
 const PREFIX_BYTES_MAX: usize = 200;
 
-/// What to do if the destination exists.
+/// Overwrite policy for an existing destination file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum IfExists {
     /// Fails with [`ErrorKind::AlreadyExists`] and leaves the destination unchanged.

@@ -77,7 +77,7 @@ struct Entry {
     _room: (OwnedSemaphorePermit, OwnedSemaphorePermit),
 }
 
-/// What happens to a write whose caller has stopped waiting.
+/// Cancellation policy for a write whose caller has stopped waiting.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum WhenDropped {
     Continue,

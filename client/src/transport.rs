@@ -220,7 +220,7 @@ impl Transport {
         loop {
             let node = self.choose(progress);
             let limit = progress.attempt_limit()?;
-            let (node, outcome) = self.hedged(progress.kind, node, limit, &attempt).await;
+            let (node, outcome) = self.send_hedged(progress.kind, node, limit, &attempt).await;
             match outcome {
                 Ok(reply) => {
                     self.nodes().record_response(&node);
@@ -235,7 +235,7 @@ impl Transport {
 
     /// Makes one attempt. A read is hedged to a second node if the first has never responded and is slow now: a hung
     /// process, or a firewall in front of a dead one, accepts connections just like a live node.
-    async fn hedged<T, F>(
+    async fn send_hedged<T, F>(
         &self,
         kind: CallKind,
         node: Arc<Node>,
@@ -319,7 +319,7 @@ impl Transport {
         let (nodes, leaders) = (self.nodes(), self.leaders());
         let kind = progress.kind;
         if failure.is_node_failure() {
-            leaders.forget(kind.route, node.address());
+            leaders.invalidate(kind.route, node.address());
         }
         match &failure {
             Failure::NotConnected(_) | Failure::Broken(_) if charge == Charge::Full => {
@@ -328,7 +328,7 @@ impl Transport {
             Failure::TimedOut if !node.has_responded() => nodes.failed(node),
             Failure::NotConnected(_) | Failure::Broken(_) | Failure::TimedOut => {}
             Failure::Rejected(error) => {
-                leaders.forget(kind.route, node.address());
+                leaders.invalidate(kind.route, node.address());
                 let (shard, leader) = reported_leader_of(error);
                 leaders.learn(kind.route, shard, leader);
             }

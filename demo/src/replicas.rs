@@ -23,9 +23,9 @@ use tonic::{Request, Status};
 const FORWARDED: &str = "ledger-forwarded";
 /// The metadata key for the maximum response size.
 const RESPONSE_BYTES: &str = "x-ledger-answer-bytes-max";
-const CONNECT_MAX: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Request timeout. Without it, one lost response would block a comparison forever.
-const RESPONSE_MAX: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Marks each request as not forwardable, and allows a large response.
@@ -79,7 +79,7 @@ impl Replica {
     pub fn at(address: &str) -> Result<Replica, ReplicaError> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"));
         let endpoint = endpoint.map_err(|_| ReplicaError::Address(address.to_owned()))?;
-        let endpoint = endpoint.connect_timeout(CONNECT_MAX).timeout(RESPONSE_MAX);
+        let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT).timeout(RESPONSE_TIMEOUT);
         let channel = InterceptedService::new(endpoint.connect_lazy(), LocalOnlyInterceptor);
         Ok(Replica { address: address.to_owned(), channel })
     }

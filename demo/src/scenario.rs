@@ -42,7 +42,7 @@ const PULSES_AFTER_KILL: u64 = 200;
 /// Timeout for all replicas to converge after the writers have stopped.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout of one client request, including retries.
-const CALL_TIME_MAX: Duration = Duration::from_secs(30);
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum retry backoff, kept short so that the client resumes promptly after the failover.
 const BACKOFF_MAX: Duration = Duration::from_millis(100);
 
@@ -159,7 +159,7 @@ struct Cluster {
     replicas: Vec<Replica>,
     client: Client,
     vaults: Vec<VaultRef>,
-    /// Where the client stores checkpoints and pinned trust.
+    /// Directory in which the client stores checkpoints and pinned trust.
     state_dir: PathBuf,
 }
 
@@ -191,7 +191,7 @@ impl Cluster {
         let mut config = ClientConfig::new(addresses);
         config.trust = TrustSource::FirstUse;
         config.state_dir = Some(state_dir.clone());
-        config.deadline = CALL_TIME_MAX;
+        config.deadline = CALL_TIMEOUT;
         config.connections_per_node = 2;
         config.retry.backoff_max = BACKOFF_MAX;
         let client = Client::connect(config).await?;

@@ -32,7 +32,7 @@ pub enum ChainFinding {
     #[error("duplicate write: {operation} is in blocks {heights:?}")]
     Duplicate {
         operation: Operation,
-        /// The height of each occurrence of its value.
+        /// Heights of the blocks that contain the duplicated write.
         heights: Vec<u64>,
     },
     #[error("rejected write: {operation} is in block {found}")]
@@ -65,14 +65,14 @@ pub fn exactly_once(
     chain: &[ChainWrite],
 ) -> Vec<ChainFinding> {
     let operations: Vec<&Operation> = operations.iter().filter(|o| o.vault == vault).collect();
-    let mut findings = unordered(chain);
+    let mut findings = find_order_violations(chain);
     findings.extend(check_values(&operations, chain));
     findings.extend(check_deletes(&operations, chain));
     findings.extend(check_time(&operations));
     findings
 }
 
-fn unordered(chain: &[ChainWrite]) -> Vec<ChainFinding> {
+fn find_order_violations(chain: &[ChainWrite]) -> Vec<ChainFinding> {
     let falls = chain.windows(2).filter(|pair| pair[1].height < pair[0].height);
     falls
         .map(|pair| ChainFinding::Unordered { height: pair[1].height, after: pair[0].height })

@@ -167,7 +167,7 @@ pub struct Plan {
     pub preferred: BTreeMap<ShardId, Voter>,
     /// Why needed changes are blocked. Truncated if there are many.
     pub blockers: Vec<PlanBlocker>,
-    /// What further changes are waiting for. Truncated if there are many.
+    /// Conditions that delay further replica changes. The list is truncated if it is long.
     pub waits: Vec<Wait>,
     /// The hot shard to split, if any. Vaults with about half of its writes move to a new shard on the same nodes.
     pub split: Option<ShardLoad>,

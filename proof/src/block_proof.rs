@@ -55,7 +55,7 @@ pub struct Trust<'a> {
     pub memory: Option<&'a dyn CosignatureCache>,
 }
 
-/// Which block is requested.
+/// Selects the block to prove.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReadHeight {
     /// The last block of the newest valid checkpoint.

@@ -309,7 +309,7 @@ impl Replay {
         if transaction.operations.is_empty() {
             findings.push(FindingKind::NoOperations);
         }
-        for kind in self.clients.take(transaction) {
+        for kind in self.clients.check_sequence(transaction) {
             findings.push(kind);
         }
         let has_recovery = transaction
@@ -350,8 +350,8 @@ impl Replay {
         self.state.keep();
     }
 
-    /// Outcomes follow from the state, and are not compared while it differs from the headers. In blocks of earlier
-    /// releases, deleting an expired entity has the outcome *not found*.
+    /// Operation outcomes depend on the state, so they are not compared while the replayed state diverges from the
+    /// headers. In blocks of earlier releases, deleting an expired entity has the outcome *not found*.
     fn is_as_recorded(&self, operation: &Operation, expected: Outcome, found: Outcome) -> bool {
         let is_earlier = matches!(operation, Operation::DeleteEntity { .. })
             && (expected, found) == (Outcome::Expired, Outcome::NotFound);

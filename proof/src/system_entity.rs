@@ -196,7 +196,7 @@ coded_enum!(
 );
 
 coded_enum!(
-    /// Which blocks of a vault keep their bodies.
+    /// Retention policy for a vault's block bodies.
     RetentionMode, "retention mode", {
         /// Keeps the bodies of all blocks.
         KeepAll = 1,
@@ -470,7 +470,7 @@ pub struct VaultEntity {
     pub state: VaultState,
     /// Creation time of the vault, in Unix nanoseconds.
     pub created_at_ns: u64,
-    /// Which block bodies are kept.
+    /// Retention policy for block bodies.
     pub retention: RetentionMode,
     /// The number of kept bodies for `KeepBlocks`; otherwise 0.
     pub retention_blocks: u64,

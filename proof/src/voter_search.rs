@@ -153,7 +153,7 @@ pub fn node_entity(node: NodeId, value: &VerifiedValue) -> Result<NodeEntity, Sa
     Ok(entity)
 }
 
-/// The shard's voting nodes, ascending, each once.
+/// The shard's voting nodes, sorted and deduplicated.
 fn voter_nodes(shard: &ShardEntity) -> Vec<NodeId> {
     let mut nodes: Vec<NodeId> = shard.voter_sets().into_iter().flatten().collect();
     nodes.sort_unstable();

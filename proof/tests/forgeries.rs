@@ -33,7 +33,7 @@ fn known(vault: &mut Vault) -> VerifiedCheckpoint {
     verify(vault, &read, None).expect("an honest answer holds").block.checkpoint
 }
 
-/// A vault with this many blocks; those from `differs` on depend on `variant`.
+/// Builds a vault with the given number of blocks. Chains of different `variant` fork at height `differs`.
 fn history(blocks: u64, differs: u64, variant: &[u8]) -> Vault {
     let mut vault = Vault::new(VaultRef::new(7, 9));
     while vault.size() < blocks {

@@ -30,7 +30,7 @@ mod updates;
 /// mode.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Which vaults the metadata cache holds.
+/// The set of vaults in the metadata cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum VaultScope {
     /// All vaults. Used by voters of `_system`, which see every change anyway.

@@ -16,7 +16,7 @@ use crate::placement::{nth_choice, voters_of};
 /// The owner epoch of `_system`'s own chain, which never moves to another shard.
 const SYSTEM_OWNER_EPOCH: OwnerEpoch = OwnerEpoch(1);
 
-/// Which replicas can serve a request.
+/// The replicas that can serve a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reach {
     /// Only the leader: writes and linearizable reads.
@@ -30,7 +30,7 @@ pub enum Reach {
 pub struct RouteRequest {
     /// The target vault; [`VaultRef::SYSTEM`] for metadata changes.
     pub vault: VaultRef,
-    /// Which replicas can serve the request.
+    /// The replicas that can serve the request.
     pub reach: Reach,
     /// The node that routes the request.
     pub local: NodeId,
@@ -107,7 +107,7 @@ pub enum RouteError {
     UnknownNode { node: NodeId },
 }
 
-/// Decides where a request goes.
+/// Selects the destination of a request.
 pub fn decide(
     directory: &Directory,
     hints: &LeaderHints,

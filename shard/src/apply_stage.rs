@@ -141,7 +141,7 @@ impl ApplyStage {
         reply(batch, mem::take(&mut self.output.replies), waiting);
         crash_point!("crash::replied");
         if !self.output.blocks.is_empty() {
-            self.listener.blocks(&self.output.blocks);
+            self.listener.on_blocks(&self.output.blocks);
         }
         if !self.output.checkpoints.is_empty() {
             self.compare_checkpoints();
@@ -161,7 +161,7 @@ impl ApplyStage {
         checkpoints.retain(|noted| match query::log_root(&view, noted.vault, noted.size) {
             Ok(root) if root == noted.root => true,
             Ok(_) => {
-                self.listener.contradiction(noted);
+                self.listener.report_divergence(noted);
                 false
             }
             Err(QueryError::Fault(fault)) if !fault.is_transient() => {
@@ -170,7 +170,7 @@ impl ApplyStage {
                 }
                 false
             }
-            // Neither a vault that has since been deleted nor a transient error is a contradiction.
+            // Neither a vault that has since been deleted nor a transient error indicates divergence.
             Err(_) => false,
         });
         self.listener.checkpoints(&checkpoints);

@@ -213,7 +213,7 @@ pub fn local_replica(store: &Store, node: NodeId, shard: ShardId) -> Option<Repl
 pub struct LogEnd {
     /// Term of the last entry.
     pub term: u64,
-    /// Index of that entry.
+    /// Index of the last entry.
     pub index: u64,
     /// Proposal time of the last entry with commands, in Unix nanoseconds; 0 if none of the last few entries has
     /// commands.

@@ -50,7 +50,7 @@ impl SnapshotFetcher for NoSnapshots {
 pub trait BlockListener: Send + Sync {
     /// Reports blocks that are visible to all subsequent reads. A vault's blocks arrive in order, but a rebuilt replica
     /// reports some of them again.
-    fn blocks(&self, blocks: &[NewBlock]);
+    fn on_blocks(&self, blocks: &[NewBlock]);
 
     /// True if a watcher is waiting for the vault's next block. Its entries are then applied without deferral. Called
     /// on the driver's thread.
@@ -62,5 +62,5 @@ pub trait BlockListener: Send + Sync {
     fn checkpoints(&self, _checkpoints: &[RecordedCheckpoint]) {}
 
     /// Reports a recorded signed checkpoint whose root differs from the local log's root at that size.
-    fn contradiction(&self, _checkpoint: &RecordedCheckpoint) {}
+    fn report_divergence(&self, _checkpoint: &RecordedCheckpoint) {}
 }

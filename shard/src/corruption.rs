@@ -123,7 +123,7 @@ impl CorruptReplicas {
     }
 
     /// Clears the record of a replica that is being deleted, since it does not apply to the shard's next replica.
-    pub(crate) fn forget(&self, shard: ShardId) {
+    pub(crate) fn remove_shard(&self, shard: ShardId) {
         let line = self.lines.lock().remove(&shard);
         if line.is_some_and(|line| line.is_stopped) {
             self.stopped.fetch_sub(1, Ordering::Release);
@@ -193,7 +193,7 @@ mod tests {
         assert_eq!((reported(), corruptions.holds(shard)), (0, false));
         // Deleting a replica clears its record.
         corruptions.stopped(ShardId(4), "entry 2");
-        corruptions.forget(ShardId(4));
+        corruptions.remove_shard(ShardId(4));
         assert!(!corruptions.is_stopped(ShardId(4)) && !corruptions.holds(ShardId(4)));
         assert_eq!(corruptions.stopped.load(Ordering::Relaxed), 0);
         // Corruption found by the state machine ignores the backoff.

@@ -296,7 +296,7 @@ impl EventLoop {
             self.open_again(shard);
         }
         for &ended in &effects.stopped {
-            self.elections.forget(ended.shard);
+            self.elections.remove_shard(ended.shard);
             self.end_stopped(ended);
         }
         // Reuse the allocations of the lists that every write fills.

@@ -44,8 +44,8 @@ impl ElectionLog {
         }
     }
 
-    /// Forgets a shard whose local replica has stopped.
-    pub(crate) fn forget(&mut self, shard: ShardId) {
+    /// Removes the state of a shard whose local replica has stopped.
+    pub(crate) fn remove_shard(&mut self, shard: ShardId) {
         self.terms.remove(&shard);
     }
 

@@ -102,7 +102,7 @@ impl ShardHandle {
         let Ok(checked) = decoded.and_then(|command| check_command(&command)) else {
             return completion(Err(Rejection::Malformed));
         };
-        if !self.shared.disk_space.is_ample() && self.lacks_room(shard, checked.adds_data) {
+        if !self.shared.disk_space.is_ample() && self.lacks_disk_space(shard, checked.adds_data) {
             return completion(Err(Rejection::DiskFull));
         }
         let Some(permit) = self.shared.requests.take(command.len() + OVERHEAD_BYTES) else {
@@ -125,7 +125,7 @@ impl ShardHandle {
     }
 
     /// True if this node leads the shard and its voters lack the disk space for a command.
-    fn lacks_room(&self, shard: ShardId, adds_data: bool) -> bool {
+    fn lacks_disk_space(&self, shard: ShardId, adds_data: bool) -> bool {
         let led = self.status(shard).filter(|status| status.role == Role::Leader);
         led.is_some_and(|status| self.shared.disk_space.rejects(&status, adds_data))
     }

@@ -44,7 +44,7 @@ macro_rules! fail_point {
     ($name:literal) => {
         #[cfg(feature = "failpoints")]
         {
-            tracing::warn!(fail_point = $name, "at a fail point");
+            tracing::warn!(fail_point = $name, "fail point triggered");
             fail::fail_point!($name);
         }
     };

@@ -40,7 +40,7 @@ pub(crate) struct LogBatch {
     pub(crate) persist: Vec<Persist>,
     /// Log truncations. Losing one in a crash is harmless: it is retried.
     pub(crate) truncations: Vec<TruncateLog>,
-    /// Rows of other modules that become durable with the batch.
+    /// Additional row writes, besides the Raft log, that are committed atomically with the batch.
     pub(crate) rows: Vec<RowWrite>,
     /// Callbacks to run once `rows` are durable.
     pub(crate) completions: Vec<RowsCompletion>,

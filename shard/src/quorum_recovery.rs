@@ -187,7 +187,7 @@ impl RecoveringReplica<'_> {
                     }
                     // The vault is unusable regardless of its row, and must not block the others.
                     Err(error) => {
-                        error!(%vault, %error, "failed to read vault; it remains closed");
+                        error!(%vault, %error, "failed to read vault; it remains unavailable");
                         continue;
                     }
                 };

@@ -142,12 +142,12 @@ impl Scrub<'_> {
     /// Sleeps for the time that this many bytes take at `rate`.
     fn pace(&self, bytes: u64, rate: u64) -> Result<(), Shutdown> {
         let pause = bytes.saturating_mul(1_000_000) / rate;
-        if self.rest(Duration::from_micros(pause), rate) { Err(Shutdown) } else { Ok(()) }
+        if self.throttle(Duration::from_micros(pause), rate) { Err(Shutdown) } else { Ok(()) }
     }
 
     /// Sleeps before the next chunk; longer while the CPUs are busy, unless corruption was found. Returns true if the
     /// node is shutting down.
-    fn rest(&self, pause: Duration, rate: u64) -> bool {
+    fn throttle(&self, pause: Duration, rate: u64) -> bool {
         let before_ns = (self.cpu_wait_ns)();
         if (self.wait)(pause) {
             return true;
@@ -224,7 +224,7 @@ mod tests {
         with_paced_scrub(&store, &wait, &|| waited_ns.get(), |scrub| {
             let paused_ms = |late: u64, rate: u64| {
                 late_ns.set(late);
-                assert!(!scrub.rest(Duration::from_millis(10), rate));
+                assert!(!scrub.throttle(Duration::from_millis(10), rate));
                 paused.take().iter().sum::<Duration>().as_millis()
             };
             assert_eq!(paused_ms(BUSY_WAIT_NS / 10, RATE), 10);

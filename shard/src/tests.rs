@@ -151,7 +151,7 @@ impl Blocks {
 }
 
 impl BlockListener for Blocks {
-    fn blocks(&self, blocks: &[NewBlock]) {
+    fn on_blocks(&self, blocks: &[NewBlock]) {
         let mut heights = self.heights.lock().unwrap();
         for block in blocks {
             let last = heights.insert(block.vault, block.height);

@@ -38,7 +38,7 @@ impl VaultMoveService for Api {
         request: Request<v1::MoveVaultsRequest>,
     ) -> Result<Response<v1::MoveVaultsResponse>, Status> {
         let (call, message) = Call::begin(&self.slot, request)?;
-        let wanted = Wanted::try_from(&message)?;
+        let wanted = MoveRequest::try_from(&message)?;
         let local = |_| wanted.execute(&call);
         Ok(call.serve(method::MOVE_VAULTS, VaultRef::SYSTEM, message, local).await?)
     }
@@ -94,17 +94,17 @@ impl VaultMoveService for Api {
     }
 }
 
-struct Wanted {
+struct MoveRequest {
     vaults: Vec<VaultRef>,
     shard: ShardId,
     dry_run: bool,
     pause_max: Duration,
 }
 
-impl TryFrom<&v1::MoveVaultsRequest> for Wanted {
+impl TryFrom<&v1::MoveVaultsRequest> for MoveRequest {
     type Error = Failure;
 
-    fn try_from(message: &v1::MoveVaultsRequest) -> Result<Wanted, Failure> {
+    fn try_from(message: &v1::MoveVaultsRequest) -> Result<MoveRequest, Failure> {
         if !(1..=VAULTS_PER_MOVE_MAX).contains(&message.vaults.len()) {
             let problem = format!("vaults must have 1 to {VAULTS_PER_MOVE_MAX} items");
             return Err(Failure::field("vaults", problem));
@@ -114,7 +114,7 @@ impl TryFrom<&v1::MoveVaultsRequest> for Wanted {
         vaults.sort_unstable();
         vaults.dedup();
         let pause_max = message.pause_max_ms.map(|ms| Duration::from_millis(ms.into()));
-        Ok(Wanted {
+        Ok(MoveRequest {
             vaults,
             shard: named_shard(message.shard_id)?,
             dry_run: message.dry_run,
@@ -124,7 +124,7 @@ impl TryFrom<&v1::MoveVaultsRequest> for Wanted {
 }
 
 /// The current location of a request's vaults.
-struct Located {
+struct MoveCandidates {
     /// The shard of the vaults that are not on the target yet, if any.
     source: Option<ShardId>,
     vaults: Vec<VaultRef>,
@@ -132,9 +132,10 @@ struct Located {
     first_epoch: OwnerEpoch,
 }
 
-impl Wanted {
-    fn locate(&self, call: &Call) -> Result<Located, Failure> {
-        let mut located = Located { source: None, vaults: Vec::new(), first_epoch: OwnerEpoch(0) };
+impl MoveRequest {
+    fn locate(&self, call: &Call) -> Result<MoveCandidates, Failure> {
+        let mut located =
+            MoveCandidates { source: None, vaults: Vec::new(), first_epoch: OwnerEpoch(0) };
         for &vault in &self.vaults {
             let VaultLookup::Known(entity) = call.context.directory.copy.vault(vault) else {
                 return Err(Failure::UnknownVault(vault));
@@ -161,7 +162,7 @@ impl Wanted {
         if let Some(response) = relocation::follow(call, self, &located).await? {
             return Ok(response);
         }
-        let Located { source, vaults, first_epoch } = located;
+        let MoveCandidates { source, vaults, first_epoch } = located;
         let Some(source) = source else {
             return Ok(move_response(self.shard, first_epoch, Duration::ZERO, String::new()));
         };

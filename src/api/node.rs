@@ -19,7 +19,7 @@ use crate::shards::leadership::drain_leadership;
 /// Maximum length of the log search text.
 const CONTAINS_BYTES_MAX: usize = 256;
 /// Timeout for leadership transfers.
-const TRANSFER_TIME_MAX: Duration = Duration::from_secs(3);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 methods! {
     NodeService {
@@ -34,8 +34,8 @@ impl Api {
         &self,
         request: Request<v1::GetLogLinesRequest>,
     ) -> Result<Response<v1::GetLogLinesResponse>, Failure> {
-        Deadline::of(request.metadata())?;
-        let bytes_max = ResponseLimit::of(request.metadata())?.page_bytes();
+        Deadline::from_metadata(request.metadata())?;
+        let bytes_max = ResponseLimit::from_metadata(request.metadata())?.page_bytes();
         let message = request.into_inner();
         let found = message.contains.len();
         if found > CONTAINS_BYTES_MAX {
@@ -84,12 +84,15 @@ impl Api {
         &self,
         request: Request<v1::StepDownRequest>,
     ) -> Result<Response<v1::StepDownResponse>, Failure> {
-        Deadline::of(request.metadata())?;
+        Deadline::from_metadata(request.metadata())?;
         let request = request.into_inner();
         let context = self.slot.get()?;
         let name = &context.identity.name;
         if request.node != *name {
-            return Err(Failure::field("node", format!("this is node {name}")));
+            return Err(Failure::field(
+                "node",
+                format!("does not match the name of this node, {name}"),
+            ));
         }
         let shard = request.shard.map(ShardId);
         if shard.is_some_and(|shard| context.directory.copy.shard(shard).is_none()) {
@@ -98,7 +101,7 @@ impl Api {
         warn!(shard = shard.map(|shard| shard.0), "stepping down at operator request");
         context.eligibility.step_down();
         let wanted = |one| shard.is_none_or(|shard| shard == one);
-        let (led, left) = drain_leadership(&context.shards, TRANSFER_TIME_MAX, wanted).await;
+        let (led, left) = drain_leadership(&context.shards, TRANSFER_TIMEOUT, wanted).await;
         let moved = led.saturating_sub(left) as u64;
         Ok(Response::new(v1::StepDownResponse { moved, left: left as u64 }))
     }

@@ -125,7 +125,7 @@ impl Api {
         Api { was_authorization_enabled, ..self }
     }
 
-    /// Returns the slot of the node being served.
+    /// Returns the holder of this node's lifecycle stage and services.
     pub fn slot(&self) -> &Arc<NodeSlot> {
         &self.slot
     }

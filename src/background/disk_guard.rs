@@ -101,10 +101,10 @@ impl DiskGuard {
 fn sample(store: &Store, before: DiskRoom) -> (DiskSpace, DiskRoom) {
     let (limits, reserve) = (store.room_limits(), store.reserve());
     let Ok(space) = store.disk_space() else { return (DiskSpace::default(), before) };
-    let is_held = reserve.is_held();
+    let is_allocated = reserve.is_allocated();
     let room = limits.room(before, space.free_bytes);
     let changed = match room {
-        DiskRoom::Full if is_held => reserve.release().map(drop),
+        DiskRoom::Full if is_allocated => reserve.release().map(drop),
         DiskRoom::Ample if !reserve.is_complete() && has_room_for_reserve(store, space) => {
             reserve.take()
         }

@@ -145,7 +145,7 @@ impl Eligibility {
         warn!(
             ?blockers,
             ?ahead_seconds,
-            "node is ineligible for leadership; leaving it to other voters"
+            "node is ineligible for leadership; yielding to other voters"
         );
     }
 

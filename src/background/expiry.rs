@@ -65,7 +65,7 @@ pub struct ExpiryTracker {
 
 impl ExpiryTracker {
     /// Records new blocks. Vaults that were not scanned yet are skipped: their scan will include these blocks.
-    pub fn blocks(&self, blocks: &[NewBlock]) {
+    pub fn on_blocks(&self, blocks: &[NewBlock]) {
         if blocks.iter().all(|block| block.soonest_expiry.is_none()) {
             return;
         }
@@ -104,7 +104,7 @@ impl ExpiryTracker {
         Ok(vaults)
     }
 
-    fn due(&self, time_s: u64) -> Vec<VaultRef> {
+    fn vaults_due(&self, time_s: u64) -> Vec<VaultRef> {
         let now = Instant::now();
         let known = self.known.lock();
         let due = known
@@ -251,7 +251,7 @@ impl Expiry {
             // With a wrong clock, entities could look expired that are not.
             let Some(now_s) = self.agreed_s() else { continue };
             let time_s = now_s.saturating_sub(kept_s);
-            let mut vaults = self.resolver.due(time_s);
+            let mut vaults = self.resolver.vaults_due(time_s);
             if listed.is_none_or(|at| at.elapsed() >= LIST_EVERY) {
                 vaults.extend(self.unscanned_vaults());
                 listed = Some(Instant::now());
@@ -421,17 +421,17 @@ mod tests {
     #[test]
     fn vault_is_due_after_next_expiry_and_cooldown() {
         let (resolver, vault) = (ExpiryTracker::default(), VaultRef::new(1, 2));
-        resolver.blocks(&[block(vault, Some(5))]);
-        assert!(resolver.due(9).is_empty(), "it is not looked through yet");
+        resolver.on_blocks(&[block(vault, Some(5))]);
+        assert!(resolver.vaults_due(9).is_empty(), "it is not looked through yet");
         resolver.begin(vault);
-        assert!(resolver.is_known(vault) && resolver.due(u64::MAX - 1).is_empty());
-        resolver.blocks(&[block(vault, Some(50)), block(vault, None)]);
+        assert!(resolver.is_known(vault) && resolver.vaults_due(u64::MAX - 1).is_empty());
+        resolver.on_blocks(&[block(vault, Some(50)), block(vault, None)]);
         resolver.end(vault, Some(70), Duration::ZERO);
-        assert!(resolver.due(49).is_empty());
-        assert_eq!(resolver.due(50), [vault], "a block came while it was looked through");
+        assert!(resolver.vaults_due(49).is_empty());
+        assert_eq!(resolver.vaults_due(50), [vault], "a block came while it was looked through");
         resolver.begin(vault);
         resolver.end(vault, Some(70), Duration::from_secs(60));
-        assert!(resolver.due(80).is_empty(), "it rests");
+        assert!(resolver.vaults_due(80).is_empty(), "it rests");
         resolver.forget();
         assert!(!resolver.is_known(vault));
     }

@@ -27,7 +27,7 @@ use crate::vault_snapshots::VaultSnapshots;
 /// Maximum number of vaults purged per scan.
 const PURGES_PER_SCAN: usize = 256;
 /// Maximum number of vaults whose block time is reset per scan.
-const AHEAD_PER_SCAN: usize = 256;
+const TIME_RESETS_PER_SCAN: usize = 256;
 /// Maximum number of vaults whose disk space is reclaimed per scan, because that rewrites files.
 const RECLAIMS_PER_SCAN: usize = 16;
 /// Minimum and maximum interval between scans.
@@ -93,7 +93,7 @@ impl PurgeScan {
                     && rule.shards.contains(&row.owner);
                 let is_found =
                     can_be_written && BlockHeader::is_ahead(row.block_time_ns, rule.now_ns);
-                if is_found && self.ahead.len() < AHEAD_PER_SCAN {
+                if is_found && self.ahead.len() < TIME_RESETS_PER_SCAN {
                     self.ahead.push((vault, row.clone()));
                 }
                 return;

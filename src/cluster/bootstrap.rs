@@ -35,7 +35,7 @@ const PROMISE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often an unchanged reason for waiting is logged again.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Where the addresses of other nodes come from.
+/// Source of peer addresses.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PeerSource {
     /// A complete list of host:port, this node's own possibly among them.
@@ -179,19 +179,19 @@ async fn take_step(
         Step::Release => {
             let promise = held_promise(view);
             tracing::warn!(cluster = %promise.cluster(), "discarding bootstrap proposal that can never be committed");
-            return superseded(state.release(promise));
+            return ignore_lost_race(state.release(promise));
         }
         Step::Abandon => {
             let promise = held_promise(view);
             let proposer = &promise.proposer().name;
-            tracing::warn!(proposer, cluster = %promise.cluster(), "bootstrap proposer is gone; abandoning its proposal");
-            return superseded(state.abandon(promise));
+            tracing::warn!(proposer, cluster = %promise.cluster(), "bootstrap proposer is no longer present; abandoning its proposal");
+            return ignore_lost_race(state.abandon(promise));
         }
         Step::Drive => return drive(state, held_promise(view), reported).await,
         Step::Propose(initial_members) => {
             let promise = make_genesis(initial_members, settings.domain.as_deref())?;
             tracing::info!(cluster = %promise.cluster(), "proposing initial cluster configuration");
-            return superseded(state.propose(&promise));
+            return ignore_lost_race(state.propose(&promise));
         }
         Step::Wait(waiting) => reported.report(&waiting, &polled.unanswered),
         Step::Disagreement(first, second) => {
@@ -206,7 +206,7 @@ fn held_promise(view: &BootstrapView) -> &GenesisPromise {
 }
 
 /// Ignores a state change that lost a race: the next poll sees the new state.
-fn superseded(outcome: Result<(), StateError>) -> Result<bool, BootstrapError> {
+fn ignore_lost_race(outcome: Result<(), StateError>) -> Result<bool, BootstrapError> {
     match outcome {
         Ok(()) | Err(StateError::Superseded) => Ok(true),
         Err(error) => Err(error.into()),
@@ -374,7 +374,7 @@ fn persist_joined_membership(
         tracing::warn!(%cluster, "ignoring inconsistent join response");
         return Ok(false);
     };
-    let joined = superseded(state.join(NodeId(joined.node_id), genesis))?;
+    let joined = ignore_lost_race(state.join(NodeId(joined.node_id), genesis))?;
     state.register(true)?;
     Ok(joined)
 }

@@ -288,7 +288,7 @@ fn read_all(
     }
 }
 
-/// What one block of the `_system` chain changed: the last change of each key.
+/// The changes in one block of the `_system` chain: the last change of each key.
 fn changes_of_block(
     reader: &StateReader,
     height: u64,
@@ -388,7 +388,7 @@ impl MetadataService for LocalMetadataService {
     }
 }
 
-/// Sends the metadata from revision `have` on, then every change, until the receiver is gone.
+/// Sends the metadata changes since revision `have`, then every change, until the receiver is dropped.
 async fn send_deltas(
     reader: &StateReader,
     feed: &Arc<BlockFeed>,

@@ -24,7 +24,7 @@ use crate::membership::GenesisPromise;
 /// Maximum number of members that are queried.
 const MEMBERS_REQUESTED_MAX: usize = 15;
 /// Timeout for an unsigned read.
-const READ_TIME_MAX: Duration = Duration::from_secs(2);
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl ClusterAccess {
     /// True if this cached value is or was in `_system`. A cache that follows the local replica is trusted; otherwise
@@ -222,7 +222,7 @@ async fn read(
         key,
         consistency: v1::ReadConsistency::Eventual.into(),
     });
-    request.set_timeout(READ_TIME_MAX);
+    request.set_timeout(READ_TIMEOUT);
     let channel = access.channels.channel(address);
     let channel = channel.ok_or_else(|| Status::unavailable("invalid peer address"))?;
     Ok(ReadServiceClient::new(channel).read(request).await?.into_inner().value)

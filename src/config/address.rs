@@ -28,7 +28,7 @@ pub(super) fn host_ports(text: &str) -> Result<Vec<String>, String> {
 }
 
 /// Returns the default advertised address: `listen` itself, or the machine's name if `listen` is a wildcard address.
-pub(super) fn advertised(listen: SocketAddr, machine: Machine<'_>) -> String {
+pub(super) fn default_advertise_addr(listen: SocketAddr, machine: Machine<'_>) -> String {
     match listen.ip().is_unspecified() {
         true => format!("{}:{}", machine.full_name.unwrap_or(machine.host_name), listen.port()),
         false => listen.to_string(),

@@ -13,7 +13,7 @@ use bytesize::KIB;
 use ledger_proof::Threshold;
 
 use self::DefaultValue::{Derived, Literal, Unset};
-use super::address::{advertised, headless_service, host_port, host_ports};
+use super::address::{default_advertise_addr, headless_service, host_port, host_ports};
 use super::memory::{
     default_block_cache_bytes, default_request_bytes, default_tree_cache_bytes,
     default_write_buffer_bytes,
@@ -126,7 +126,7 @@ settings! {
         env: "LEDGER_ADVERTISE_ADDR", flag: "advertise-addr", value_name: "HOST:PORT",
         default: Derived("the listen address; if that is a wildcard, the pod's DNS name or the host name", |config| config.advertise_addr.clone()),
         doc: "`host:port` at which other nodes and clients reach this node",
-        parse: |text, machine| or_default(text, advertised(listen_addr, machine), host_port),
+        parse: |text, machine| or_default(text, default_advertise_addr(listen_addr, machine), host_port),
     }
     data_dir: PathBuf {
         env: "LEDGER_DATA_DIR", flag: "data-dir", value_name: "DIR",

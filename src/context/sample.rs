@@ -152,7 +152,7 @@ impl NodeValues<'_> {
             "ledger_signing_contradictions_total",
             "Conflicting histories of a log detected, between this node's state and its own signatures or between \
              two nodes.",
-            |node| node.signing.signer.contradictions(),
+            |node| node.signing.signer.divergences(),
         );
         self.counter(
             "ledger_expired_entities_total",

@@ -80,7 +80,7 @@ pub(super) fn serve(request: &PeerRequest) -> Option<Operation<Result<PeerRespon
             let is_released = matches!(probe, ReleaseProbe::Released(_));
             let fails =
                 is_set("handover::confirm") || is_released && is_set("handover::confirm_released");
-            let error = || PeerError::Unconfirmed("at a fail point".to_owned());
+            let error = || PeerError::Unconfirmed("fail point triggered".to_owned());
             fails.then(|| Operation::new(move |_| Ok(Err(error()))))
         }
         _ => None,

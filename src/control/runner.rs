@@ -56,7 +56,7 @@ impl Runner {
     /// Reconciles until the task is aborted.
     pub async fn run(self: Arc<Runner>) {
         let executor = &self.executor;
-        // If the loop is restarted after a panic, its earlier attempts are gone.
+        // If the loop is restarted after a panic, its earlier attempts are lost.
         *self.scheduler.lock() = Scheduler::new(self.settings.clone());
         let mut revisions = executor.node.access.directory.subscribe();
         let (mut attempts, mut subjects) = (JoinSet::new(), HashMap::new());

@@ -52,7 +52,7 @@ impl Readiness {
             None => Some("local replicas have not been checked yet".to_owned()),
             Some(outcome) if outcome.is_held => Some(format!(
                 "local replicas are missing or lagging: {}; do not stop or replace another node yet",
-                named(outcome)
+                describe_lagging(outcome)
             )),
             Some(_) => None,
         }
@@ -71,17 +71,17 @@ impl Readiness {
             match outcome.lagging.is_empty() {
                 true => info!("all local replicas have caught up"),
                 false => warn!(
-                    missing = named(&outcome),
+                    missing = describe_lagging(&outcome),
                     "timed out waiting for replicas; reporting ready without them"
                 ),
             }
         } else if !was_held && outcome.is_held {
-            warn!(missing = named(&outcome), "local replicas are missing or lagging");
+            warn!(missing = describe_lagging(&outcome), "local replicas are missing or lagging");
         }
     }
 }
 
-fn named(outcome: &ReadinessReport) -> String {
+fn describe_lagging(outcome: &ReadinessReport) -> String {
     let numbers = outcome.lagging.iter().take(SHARDS_NAMED_MAX).map(|shard| shard.to_string());
     let list = numbers.collect::<Vec<_>>().join(", ");
     match outcome.lagging.len().saturating_sub(SHARDS_NAMED_MAX) {

@@ -48,11 +48,11 @@ pub enum CertificateError {
 #[derive(Debug)]
 pub struct Certificates {
     directory: PathBuf,
-    current: RwLock<Loaded>,
+    current: RwLock<LoadedCertificates>,
 }
 
 #[derive(Debug)]
-struct Loaded {
+struct LoadedCertificates {
     files: [Vec<u8>; 3],
     config: Arc<ServerConfig>,
     expires_at_s: i64,
@@ -61,7 +61,7 @@ struct Loaded {
 impl Certificates {
     /// Reads `tls.crt`, `tls.key` and `ca.crt`. Without `ca.crt`, clients cannot authenticate.
     pub fn open(directory: &Path) -> Result<Certificates, CertificateError> {
-        let loaded = Loaded::new(read(directory)?)?;
+        let loaded = LoadedCertificates::new(read(directory)?)?;
         Ok(Certificates { directory: directory.to_owned(), current: RwLock::new(loaded) })
     }
 
@@ -81,7 +81,7 @@ impl Certificates {
         if files == self.current.read().files {
             return Ok(false);
         }
-        let loaded = Loaded::new(files)?;
+        let loaded = LoadedCertificates::new(files)?;
         let mut current = self.current.write();
         let has_other_authorities = loaded.files[2] != current.files[2];
         *current = loaded;
@@ -112,8 +112,8 @@ impl Certificates {
     }
 }
 
-impl Loaded {
-    fn new(files: [Vec<u8>; 3]) -> Result<Loaded, CertificateError> {
+impl LoadedCertificates {
+    fn new(files: [Vec<u8>; 3]) -> Result<LoadedCertificates, CertificateError> {
         let [certificates, key, authorities] = &files;
         let chain = certificates_in("tls.crt", certificates)?;
         let first = chain.first().ok_or(CertificateError::Empty { file: "tls.crt" })?;
@@ -140,7 +140,7 @@ impl Loaded {
         // A resumed session skips the check of the client's certificate.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
-        Ok(Loaded { files, config: Arc::new(config), expires_at_s })
+        Ok(LoadedCertificates { files, config: Arc::new(config), expires_at_s })
     }
 }
 

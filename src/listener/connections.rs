@@ -51,7 +51,7 @@ struct Table {
     /// Open connections, keyed by arrival order.
     callers: BTreeMap<u64, Arc<Caller>>,
     by_address: HashMap<IpAddr, usize>,
-    /// Where the next scan for an idle connection begins.
+    /// Cursor of the scan for idle connections.
     next_scan: u64,
 }
 

@@ -37,7 +37,7 @@ pub(crate) fn response_channel<T: Send + 'static>(
 ) -> (ResponseSender<T>, impl Stream<Item = Result<T, Status>> + Send + use<T>) {
     let (sender, receiver) = mpsc::channel(capacity);
     let caller = extensions.get::<Arc<Caller>>();
-    let memory = caller.map(|caller| caller.hold_unchecked(Side::Client, 0));
+    let memory = caller.map(|caller| caller.force_charge(Side::Client, 0));
     let responses =
         ReceiverStream::new(receiver).map(|counted: MeteredResponse<T>| counted.response);
     (ResponseSender { sender, memory }, responses)
@@ -45,8 +45,8 @@ pub(crate) fn response_channel<T: Send + 'static>(
 
 impl<T: Message> ResponseSender<T> {
     /// Waits until there is memory for another response. Returns false if the client has disconnected.
-    pub(crate) async fn has_room(&self) -> bool {
-        while !self.memory.as_ref().is_none_or(HeldMemory::has_room) {
+    pub(crate) async fn has_capacity(&self) -> bool {
+        while !self.memory.as_ref().is_none_or(HeldMemory::has_capacity) {
             tokio::select! {
                 () = self.sender.closed() => return false,
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
@@ -90,12 +90,12 @@ mod tests {
         let (outgoing, responses) = response_channel(4, &extensions);
         let mut responses = pin!(responses);
         let response = || v1::ReadResponse { value: Some(vec![7; 600_000]), ..Default::default() };
-        assert!(outgoing.has_room().await);
+        assert!(outgoing.has_capacity().await);
         assert!(outgoing.send(outgoing.count(Ok(response()))).await);
         assert!(held() > 600_000);
         // Reading the first response frees memory for another.
-        let (has_room, read) = tokio::join!(biased; outgoing.has_room(), responses.next());
-        assert!(has_room);
+        let (has_capacity, read) = tokio::join!(biased; outgoing.has_capacity(), responses.next());
+        assert!(has_capacity);
         assert_eq!((read.unwrap().unwrap(), held()), (response(), 0));
     }
 }

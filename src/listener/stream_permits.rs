@@ -24,7 +24,7 @@ pub(crate) struct ClientAddress(IpAddr);
 
 impl ClientAddress {
     /// The client of a request with these extensions.
-    pub(crate) fn of(extensions: &Extensions) -> ClientAddress {
+    pub(crate) fn from_extensions(extensions: &Extensions) -> ClientAddress {
         let peer = extensions.get::<TcpConnectInfo>().and_then(TcpConnectInfo::remote_addr);
         // Clients without a known address count as one.
         ClientAddress::from(peer.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |peer| peer.ip()))

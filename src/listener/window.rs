@@ -18,16 +18,16 @@ pub(crate) struct Window {
 
 impl Window {
     /// The window of a stream that began with these extensions.
-    pub(crate) fn of(extensions: &Extensions) -> Window {
+    pub(crate) fn from_extensions(extensions: &Extensions) -> Window {
         let caller = extensions.get::<Arc<Caller>>();
-        let memory = caller.map(|caller| caller.hold_unchecked(Side::Client, 0));
+        let memory = caller.map(|caller| caller.force_charge(Side::Client, 0));
         Window { memory, ..Window::default() }
     }
 
     /// Returns true if another write may be read. That write may overshoot the window, so that even the largest write
     /// is accepted; the next one then waits. When the connection is out of memory, writes are accepted one at a time.
-    pub(crate) fn has_room(&self) -> bool {
-        let has_memory = || self.memory.as_ref().is_none_or(HeldMemory::has_room);
+    pub(crate) fn has_capacity(&self) -> bool {
+        let has_memory = || self.memory.as_ref().is_none_or(HeldMemory::has_capacity);
         self.writes < STREAM_WRITES_MAX
             && self.bytes < STREAM_BYTES_MAX
             && (self.writes == 0 || has_memory())
@@ -63,17 +63,17 @@ mod tests {
     fn window_is_limited_by_count_and_bytes() {
         let mut window = Window::default();
         for _ in 0..STREAM_WRITES_MAX {
-            assert!(window.has_room());
+            assert!(window.has_capacity());
             window.take(1);
         }
-        assert!(!window.has_room());
+        assert!(!window.has_capacity());
         window.give_back(1);
-        assert!(window.has_room());
+        assert!(window.has_capacity());
         window.take(STREAM_BYTES_MAX);
         window.give_back(1);
-        assert!(!window.has_room(), "the oversized write fills the window");
+        assert!(!window.has_capacity(), "the oversized write fills the window");
         window.give_back(STREAM_BYTES_MAX);
-        assert!(window.has_room());
+        assert!(window.has_capacity());
     }
 
     #[test]
@@ -82,14 +82,15 @@ mod tests {
         let (caller, held) = lone_caller(4 * MIB as u64);
         let mut extensions = Extensions::new();
         extensions.insert(caller);
-        let (mut window, mut other) = (Window::of(&extensions), Window::of(&extensions));
+        let (mut window, mut other) =
+            (Window::from_extensions(&extensions), Window::from_extensions(&extensions));
         window.take(3 * MIB);
-        assert!(!window.has_room() && other.has_room());
+        assert!(!window.has_capacity() && other.has_capacity());
         other.take(1);
-        assert!(!other.has_room());
+        assert!(!other.has_capacity());
         assert_eq!(held(), 3 * MIB as u64 + 1);
         window.give_back(3 * MIB);
-        assert!(window.has_room() && other.has_room());
+        assert!(window.has_capacity() && other.has_capacity());
         drop(other);
         assert_eq!(held(), 0);
     }

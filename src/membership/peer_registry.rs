@@ -47,7 +47,7 @@ impl PeerRegistry {
     }
 
     /// Drops an address that a member reported: it was not reachable there.
-    pub(crate) fn forget_address(&self, node: NodeId, address: &str) {
+    pub(crate) fn remove_address(&self, node: NodeId, address: &str) {
         let mut moved = self.moved.lock();
         if moved.get(&node).is_some_and(|known| known == address) {
             moved.remove(&node);
@@ -142,9 +142,9 @@ mod tests {
         registry.moved(NodeId(1), "one:2");
         assert_eq!(registry.new_address(NodeId(1)).as_deref(), Some("one:2"));
         assert_eq!(registry.new_address(NodeId(2)), None);
-        registry.forget_address(NodeId(1), "one:1");
+        registry.remove_address(NodeId(1), "one:1");
         assert!(registry.new_address(NodeId(1)).is_some(), "another one was tried");
-        registry.forget_address(NodeId(1), "one:2");
+        registry.remove_address(NodeId(1), "one:2");
         assert_eq!(registry.new_address(NodeId(1)), None);
     }
 

@@ -29,7 +29,7 @@ impl BootstrapState {
     }
 }
 
-/// What an accepted request must write to disk.
+/// The state to persist for an accepted request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PromiseWrite {
     /// Nothing must be written, because the request is a duplicate.

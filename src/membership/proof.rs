@@ -27,7 +27,7 @@ const SECRET_FILE_BYTES_MAX: usize = 4096;
 
 type HmacSha256 = Hmac<Sha256>;
 
-/// What a proof is for, so that a proof made for one purpose is invalid for any other. The numbers are signed.
+/// Domain separator, so that a proof made for one purpose is invalid for any other. The numbers are signed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Purpose {

@@ -188,7 +188,7 @@ pub fn decode_voters(bytes: &[u8]) -> Result<Vec<Voter>, DecodeError> {
     Ok(voters)
 }
 
-/// What this node last reported to the metadata shard about itself.
+/// This node's last status report to the metadata shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Registration {
     /// The node's advertised address, as `host:port`.

@@ -38,7 +38,7 @@ impl FrameSink for ShardHandle {
     }
 }
 
-/// What is known about a node's membership in the cluster.
+/// A node's known membership status.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Membership {
     /// The node is unknown, but may have just registered.

@@ -45,7 +45,7 @@ pub(crate) use live::gone_after;
 use rejections::Rejections;
 pub(crate) use rejections::still_alive_timeout;
 
-/// What the internal service needs once bootstrap has finished.
+/// Dependencies of the internal service, available once bootstrap has finished.
 #[derive(Clone)]
 pub struct PeerServices {
     /// Receives Raft messages.
@@ -260,7 +260,7 @@ impl PeerState {
     }
 
     /// Reports to subscribers that a node has opened a stream.
-    fn arrived(&self, node: NodeId) {
+    fn notify_stream_opened(&self, node: NodeId) {
         if let Some(arrivals) = self.arrivals.lock().get(&node) {
             arrivals.send_modify(|count| *count += 1);
         }

@@ -14,7 +14,10 @@ use crate::membership::StateError;
 
 /// Maps the exit of a removed node with an empty store: to success if it was removed while running, and to
 /// [`NodeError::Retired`] if it was removed before it started.
-pub(super) fn judge(ended: Result<(), NodeError>, store: &Store) -> Result<(), NodeError> {
+pub(super) fn map_exit_result(
+    ended: Result<(), NodeError>,
+    store: &Store,
+) -> Result<(), NodeError> {
     let is_empty = || match boot::is_empty(store) {
         Ok(is_empty) => is_empty,
         Err(error) => {

@@ -72,11 +72,11 @@ pub(super) struct BlockFollowers {
 }
 
 impl BlockListener for BlockFollowers {
-    fn blocks(&self, blocks: &[NewBlock]) {
-        self.feed.blocks(blocks);
-        self.changes.blocks(blocks);
-        self.recent.blocks(blocks);
-        self.expiry.blocks(blocks);
+    fn on_blocks(&self, blocks: &[NewBlock]) {
+        self.feed.on_blocks(blocks);
+        self.changes.on_blocks(blocks);
+        self.recent.on_blocks(blocks);
+        self.expiry.on_blocks(blocks);
     }
 
     fn is_watched(&self, vault: VaultRef) -> bool {
@@ -87,8 +87,8 @@ impl BlockListener for BlockFollowers {
         self.changes.checkpoints(checkpoints);
     }
 
-    fn contradiction(&self, checkpoint: &RecordedCheckpoint) {
-        self.changes.contradiction(checkpoint);
+    fn report_divergence(&self, checkpoint: &RecordedCheckpoint) {
+        self.changes.report_divergence(checkpoint);
     }
 }
 

@@ -1,7 +1,7 @@
 //! The context of a request in progress: its deadline, its sender's permit and its response size limit.
 //!
-//! The other modules of `routing` add one step of a request each to [`Call`]. A request counts as forwarded by a node
-//! only if it carries that node's token.
+//! Each of the other `routing` modules implements one request stage as methods of [`Call`]. A request counts as
+//! forwarded by a node only if it carries that node's token.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -76,7 +76,7 @@ impl Call {
         metadata: MetadataMap,
         extensions: &Extensions,
     ) -> Result<Call, Failure> {
-        let deadline = Deadline::of(&metadata)?;
+        let deadline = Deadline::from_metadata(&metadata)?;
         let context = slot.node.get().ok_or_else(Failure::no_cluster)?.clone();
         // Other nodes still need a draining node while it waits to shut down, because its vote counts.
         let is_of_node = || !metadata.contains_key(FORWARDED_BY) && is_member(&context, &metadata);
@@ -95,7 +95,7 @@ impl Call {
             deadline,
             is_forwarded,
             forwarder,
-            response_limit: ResponseLimit::of(&metadata)?,
+            response_limit: ResponseLimit::from_metadata(&metadata)?,
             metadata: Arc::new(metadata),
             permit,
             is_checked,

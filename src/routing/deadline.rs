@@ -20,7 +20,7 @@ pub(crate) struct Deadline(Instant);
 
 impl Deadline {
     /// Reads the deadline of a request that has just arrived. Errors if it has already expired.
-    pub(crate) fn of(metadata: &MetadataMap) -> Result<Deadline, Failure> {
+    pub(crate) fn from_metadata(metadata: &MetadataMap) -> Result<Deadline, Failure> {
         let now = Instant::now();
         let Some(value) = metadata.get(GRPC_TIMEOUT) else {
             return Ok(Deadline(now + Duration::from_millis(DEADLINE_MS_DEFAULT)));
@@ -121,12 +121,15 @@ mod tests {
 
     #[test]
     fn deadline_is_rejected_if_expired_and_capped_if_long() {
-        assert!(matches!(Deadline::of(&with_timeout("0m")), Err(Failure::Deadline)));
-        assert!(matches!(Deadline::of(&with_timeout("1n")), Err(Failure::Deadline)));
-        assert!(matches!(Deadline::of(&with_timeout("soon")), Err(Failure::Field { .. })));
-        let long = Deadline::of(&with_timeout("99999999S")).expect("cut to the limit");
+        assert!(matches!(Deadline::from_metadata(&with_timeout("0m")), Err(Failure::Deadline)));
+        assert!(matches!(Deadline::from_metadata(&with_timeout("1n")), Err(Failure::Deadline)));
+        assert!(matches!(
+            Deadline::from_metadata(&with_timeout("soon")),
+            Err(Failure::Field { .. })
+        ));
+        let long = Deadline::from_metadata(&with_timeout("99999999S")).expect("cut to the limit");
         assert!(long.remaining() <= Duration::from_millis(DEADLINE_MS_MAX));
-        let default = Deadline::of(&MetadataMap::new()).expect("the default");
+        let default = Deadline::from_metadata(&MetadataMap::new()).expect("the default");
         assert!(default.remaining() <= Duration::from_millis(DEADLINE_MS_DEFAULT));
         assert!(default.remaining() > Duration::from_millis(DEADLINE_MS_DEFAULT / 2));
     }

@@ -44,7 +44,7 @@ impl RouteAttempts {
     }
 }
 
-/// Where a request is executed.
+/// The routing destination of a request.
 #[derive(Debug)]
 pub(crate) enum Destination {
     /// Execute on this node, under the given vault owner.

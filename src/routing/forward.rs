@@ -65,7 +65,7 @@ impl Call {
         Q: BoundedMessage + Message + 'static,
         A: BoundedMessage,
     {
-        let (remaining, request) = self.forwarded(&remote, message)?;
+        let (remaining, request) = self.forwarded_request(&remote, message)?;
         let RemoteNode { shard, leader, channel } = remote;
         let response = async {
             let (mut client, path) = connect(channel, method.path()).await?;
@@ -85,7 +85,7 @@ impl Call {
         Q: BoundedMessage + Message + 'static,
         A: BoundedMessage,
     {
-        let (remaining, mut request) = self.forwarded(&remote, messages)?;
+        let (remaining, mut request) = self.forwarded_request(&remote, messages)?;
         request.metadata_mut().remove(GRPC_TIMEOUT);
         let RemoteNode { shard, leader, .. } = remote;
         let channel =
@@ -98,7 +98,7 @@ impl Call {
     }
 
     /// Builds the request to another node, authenticated with this node's token.
-    fn forwarded<T>(
+    fn forwarded_request<T>(
         &self,
         remote: &RemoteNode,
         message: T,
@@ -381,7 +381,7 @@ mod tests {
         }
         metadata.append("x-request-id", AsciiMetadataValue::from_static("8"));
         metadata.insert_bin("baggage-bin", BinaryMetadataValue::from_bytes(b"\x00\xff"));
-        let limit = ResponseLimit::of(&metadata).unwrap();
+        let limit = ResponseLimit::from_metadata(&metadata).unwrap();
         let request = with_metadata((), &metadata, limit, Duration::from_secs(5));
         let sent = request.metadata();
         let mut names: Vec<&str> = sent
@@ -406,7 +406,7 @@ mod tests {
         assert_eq!(sent.get_all("x-request-id").iter().count(), 2);
         assert_eq!(sent.get("ledger-forwarded").and_then(|one| one.to_str().ok()), Some("1"));
         assert_eq!(sent.get("grpc-timeout").and_then(|one| one.to_str().ok()), Some("5000000u"));
-        let again = ResponseLimit::of(sent).unwrap();
+        let again = ResponseLimit::from_metadata(sent).unwrap();
         assert_eq!((limit.0, again.0), (9_000_000, 9_000_000));
         assert_eq!(sent.get(CLIENT_SECRET), metadata.get(CLIENT_SECRET));
     }
@@ -415,7 +415,7 @@ mod tests {
     fn forwarding_adds_only_its_own_headers() {
         let mut metadata = MetadataMap::new();
         metadata.insert("user-agent", AsciiMetadataValue::from_static("somebody/1"));
-        let limit = ResponseLimit::of(&metadata).unwrap();
+        let limit = ResponseLimit::from_metadata(&metadata).unwrap();
         let request = with_metadata((), &metadata, limit, Duration::from_secs(5));
         let sent = request.metadata();
         assert!(sent.contains_key(FORWARDED) && sent.contains_key(GRPC_TIMEOUT));

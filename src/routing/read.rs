@@ -23,7 +23,7 @@ use crate::shards::{await_applied, read_index};
 /// How long a request waits for a permit to read an earlier height.
 const PERMIT_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// Where a read is served. For `Local`, the freshness and ownership checks have already passed.
+/// The routing destination of a read. For `Local`, the freshness and ownership checks have already passed.
 #[derive(Debug)]
 pub(crate) enum ReadDestination {
     /// Serve from local state, with the vault row that was checked.

@@ -18,7 +18,7 @@ pub(crate) struct ResponseLimit(pub(super) usize);
 
 impl ResponseLimit {
     /// Reads the limit from the request metadata. Every client accepts the default, so a smaller value is raised to it.
-    pub(crate) fn of(metadata: &MetadataMap) -> Result<ResponseLimit, Failure> {
+    pub(crate) fn from_metadata(metadata: &MetadataMap) -> Result<ResponseLimit, Failure> {
         let Some(value) = metadata.get(RESPONSE_BYTES_HEADER) else {
             return Ok(ResponseLimit(RESPONSE_BYTES_DEFAULT));
         };
@@ -59,13 +59,16 @@ mod tests {
         let taken = |text: &str| {
             let mut metadata = MetadataMap::new();
             metadata.insert(RESPONSE_BYTES_HEADER, text.parse().expect("plain text"));
-            ResponseLimit::of(&metadata).map(|limit| limit.0)
+            ResponseLimit::from_metadata(&metadata).map(|limit| limit.0)
         };
         assert_eq!(taken("1").unwrap(), RESPONSE_BYTES_DEFAULT);
         assert_eq!(taken("5000000").unwrap(), 5_000_000);
         assert_eq!(taken("99999999999").unwrap(), RESPONSE_BYTES_MAX);
         assert!(matches!(taken("much"), Err(Failure::Field { .. })));
-        assert_eq!(ResponseLimit::of(&MetadataMap::new()).unwrap().0, RESPONSE_BYTES_DEFAULT);
+        assert_eq!(
+            ResponseLimit::from_metadata(&MetadataMap::new()).unwrap().0,
+            RESPONSE_BYTES_DEFAULT
+        );
     }
 
     #[test]

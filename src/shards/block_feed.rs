@@ -68,7 +68,7 @@ impl BlockFeed {
 }
 
 impl BlockListener for BlockFeed {
-    fn blocks(&self, blocks: &[NewBlock]) {
+    fn on_blocks(&self, blocks: &[NewBlock]) {
         for block in blocks {
             self.advance(block.vault, block.height);
         }

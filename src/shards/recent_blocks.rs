@@ -24,7 +24,7 @@ impl RecentBlocks {
 }
 
 impl BlockListener for RecentBlocks {
-    fn blocks(&self, blocks: &[NewBlock]) {
+    fn on_blocks(&self, blocks: &[NewBlock]) {
         let new = &blocks[blocks.len().saturating_sub(RECENT_BLOCKS_MAX)..];
         let mut known = self.blocks.lock();
         let excess = (known.len() + new.len()).saturating_sub(RECENT_BLOCKS_MAX);
@@ -51,14 +51,14 @@ mod tests {
         };
         let recent = RecentBlocks::default();
         let heights = || recent.newest().iter().map(|block| block.height).collect::<Vec<u64>>();
-        recent.blocks(&[block(1), block(2)]);
+        recent.on_blocks(&[block(1), block(2)]);
         assert_eq!(heights(), [2, 1]);
-        recent.blocks(&[]);
+        recent.on_blocks(&[]);
         let many: Vec<NewBlock> = (3..=33).map(block).collect();
-        recent.blocks(&many);
+        recent.on_blocks(&many);
         assert_eq!(heights(), (2..=33).rev().collect::<Vec<u64>>());
         let more: Vec<NewBlock> = (34..134).map(block).collect();
-        recent.blocks(&more);
+        recent.on_blocks(&more);
         assert_eq!(heights(), (102..134).rev().collect::<Vec<u64>>());
     }
 }

@@ -1,4 +1,4 @@
-//! Tracks the vaults with blocks that no recorded checkpoint covers yet, and reported contradictions.
+//! Tracks the vaults with blocks that no recorded checkpoint covers yet, and reported divergences.
 //!
 //! The apply stage updates this state for `signed_history`, so every update must be cheap.
 
@@ -12,8 +12,8 @@ use tokio::sync::Notify;
 
 /// Maximum number of vaults that are tracked as changed. Others are picked up when they change again.
 const CHANGED_MAX: usize = 100_000;
-/// Maximum number of contradictions that wait to be checked; one per vault is enough.
-const CONTRADICTIONS_MAX: usize = 1_024;
+/// Maximum number of divergences that wait to be checked; one per vault is enough.
+const DIVERGENCES_MAX: usize = 1_024;
 
 /// A vault with blocks that no recorded checkpoint covers.
 #[derive(Clone, Copy, Debug)]
@@ -26,19 +26,19 @@ struct ChangedVault {
 #[derive(Debug, Default)]
 pub struct Changes {
     changed: Mutex<BTreeMap<VaultRef, ChangedVault>>,
-    contradictions: Mutex<BTreeMap<VaultRef, RecordedCheckpoint>>,
+    divergences: Mutex<BTreeMap<VaultRef, RecordedCheckpoint>>,
     contradicted: Notify,
 }
 
 impl Changes {
     /// Records new blocks.
-    pub fn blocks(&self, blocks: &[NewBlock]) {
+    pub fn on_blocks(&self, blocks: &[NewBlock]) {
         let mut changed = self.changed.lock();
         for &NewBlock { vault, height, .. } in blocks {
-            let has_room = changed.len() < CHANGED_MAX;
+            let has_capacity = changed.len() < CHANGED_MAX;
             match changed.get_mut(&vault) {
                 Some(known) => known.height = height,
-                None if has_room => {
+                None if has_capacity => {
                     changed.insert(vault, ChangedVault { height, since: Instant::now() });
                 }
                 None => {}
@@ -59,23 +59,23 @@ impl Changes {
     }
 
     /// Reports a recorded checkpoint that contradicts the local history.
-    pub fn contradiction(&self, noted: &RecordedCheckpoint) {
-        let mut contradictions = self.contradictions.lock();
-        if contradictions.len() < CONTRADICTIONS_MAX {
-            contradictions.insert(noted.vault, *noted);
+    pub fn report_divergence(&self, noted: &RecordedCheckpoint) {
+        let mut divergences = self.divergences.lock();
+        if divergences.len() < DIVERGENCES_MAX {
+            divergences.insert(noted.vault, *noted);
         }
-        drop(contradictions);
+        drop(divergences);
         self.contradicted.notify_one();
     }
 
-    /// Waits until a contradiction is reported.
+    /// Waits until a divergence is reported.
     pub(super) async fn contradicted(&self) {
         self.contradicted.notified().await;
     }
 
     /// Vaults whose blocks have waited at least `interval` for a checkpoint. The longest wait comes first, so that no
     /// vault starves while more are due than can be signed.
-    pub(super) fn due(&self, interval: Duration) -> Vec<VaultRef> {
+    pub(super) fn vaults_due(&self, interval: Duration) -> Vec<VaultRef> {
         let changed = self.changed.lock();
         let due = changed.iter().filter(|(_, changed)| changed.since.elapsed() >= interval);
         let mut due: Vec<(Instant, VaultRef)> =
@@ -93,13 +93,13 @@ impl Changes {
     }
 
     /// Stops tracking the vault.
-    pub(super) fn forget(&self, vault: VaultRef) {
+    pub(super) fn remove_vault(&self, vault: VaultRef) {
         self.changed.lock().remove(&vault);
     }
 
-    /// Takes the contradictions that were reported since the last call.
-    pub(super) fn take_contradictions(&self) -> Vec<RecordedCheckpoint> {
-        std::mem::take(&mut *self.contradictions.lock()).into_values().collect()
+    /// Takes the divergences that were reported since the last call.
+    pub(super) fn take_divergences(&self) -> Vec<RecordedCheckpoint> {
+        std::mem::take(&mut *self.divergences.lock()).into_values().collect()
     }
 }
 
@@ -131,37 +131,37 @@ mod tests {
     #[test]
     fn vault_is_due_until_checkpoint_covers_last_block() {
         let (changes, at_once) = (Changes::default(), Duration::ZERO);
-        assert!(changes.due(at_once).is_empty());
-        changes.blocks(&[block(1), block(2)]);
-        assert_eq!(changes.due(at_once), [vault()]);
-        assert!(changes.due(Duration::from_secs(3600)).is_empty(), "not yet");
+        assert!(changes.vaults_due(at_once).is_empty());
+        changes.on_blocks(&[block(1), block(2)]);
+        assert_eq!(changes.vaults_due(at_once), [vault()]);
+        assert!(changes.vaults_due(Duration::from_secs(3600)).is_empty(), "not yet");
         changes.checkpoints(&[noted(2)]);
-        assert_eq!(changes.due(at_once), [vault()], "block 2 is the third");
+        assert_eq!(changes.vaults_due(at_once), [vault()], "block 2 is the third");
         changes.checkpoints(&[noted(3)]);
-        assert!(changes.due(at_once).is_empty());
+        assert!(changes.vaults_due(at_once).is_empty());
         changes.checkpoints(&[noted(4)]);
-        changes.blocks(&[block(3)]);
-        assert_eq!(changes.due(at_once), [vault()]);
-        changes.forget(vault());
-        assert!(changes.due(at_once).is_empty(), "it was deleted");
+        changes.on_blocks(&[block(3)]);
+        assert_eq!(changes.vaults_due(at_once), [vault()]);
+        changes.remove_vault(vault());
+        assert!(changes.vaults_due(at_once).is_empty(), "it was deleted");
     }
 
     #[test]
     fn vault_with_longest_wait_is_due_first() {
         let (changes, at_once) = (Changes::default(), Duration::ZERO);
         let other = VaultRef::new(1, 3);
-        changes.blocks(&[block(1), NewBlock { vault: other, ..block(1) }]);
-        assert_eq!(changes.due(at_once), [vault(), other]);
+        changes.on_blocks(&[block(1), NewBlock { vault: other, ..block(1) }]);
+        assert_eq!(changes.vaults_due(at_once), [vault(), other]);
         changes.checkpoints(&[noted(1)]);
-        assert_eq!(changes.due(at_once), [other, vault()], "one was just signed");
+        assert_eq!(changes.vaults_due(at_once), [other, vault()], "one was just signed");
     }
 
     #[test]
-    fn contradiction_is_reported_once() {
+    fn divergence_is_reported_once() {
         let changes = Changes::default();
-        changes.contradiction(&noted(2));
-        changes.contradiction(&noted(3));
-        assert_eq!(changes.take_contradictions(), [noted(3)]);
-        assert!(changes.take_contradictions().is_empty());
+        changes.report_divergence(&noted(2));
+        changes.report_divergence(&noted(3));
+        assert_eq!(changes.take_divergences(), [noted(3)]);
+        assert!(changes.take_divergences().is_empty());
     }
 }

@@ -43,7 +43,7 @@ impl SigningServices {
         if self.quarantine.holds(state.vault) {
             return Err(Failure::VaultUnavailable(state.vault));
         }
-        let voters = Voters::of(&self.access.directory.copy, shard);
+        let voters = Voters::for_shard(&self.access.directory.copy, shard);
         let voters = voters.ok_or_else(|| {
             Failure::not_ready("the shard's voters are not in the local metadata")
         })?;
@@ -53,7 +53,7 @@ impl SigningServices {
                 // This node can never sign this log. Only another leader can record the checkpoint that quarantines it.
                 transfer_shard(&self.access.shards, shard);
             }
-            recorded.map_err(|error| rejected(error, state))
+            recorded.map_err(|error| sign_error_to_failure(error, state))
         };
         let others = async {
             let collected = collect(self, &voters, shard, state).await;
@@ -74,7 +74,7 @@ impl SigningServices {
     }
 }
 
-fn rejected(error: SignError, state: LogHead) -> Failure {
+fn sign_error_to_failure(error: SignError, state: LogHead) -> Failure {
     match error {
         SignError::Outdated { .. } => {
             Failure::HeightUnavailable { floor: 0, tip: state.size.saturating_sub(1) }

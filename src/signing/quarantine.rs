@@ -146,7 +146,7 @@ impl Quarantine {
         }
     }
 
-    /// Releases a vault from quarantine. A contradiction that is found concurrently is found again at the next
+    /// Releases a vault from quarantine. A divergence that is detected concurrently is detected again at the next
     /// checkpoint.
     pub(super) async fn release(&self, shards: &ShardHandle, vault: VaultRef) {
         if persist(shards, vec![RowWrite { value: None, ..row(vault, 0) }]).await {
@@ -163,7 +163,7 @@ impl Quarantine {
                 self.is_used.store(true, Ordering::Relaxed);
             }
         }
-        // If the node stops first, it detects the contradiction again: the signed checkpoint is in the log.
+        // If the node stops first, it detects the divergence again: the signed checkpoint is in the log.
         persist(shards, vec![row(vault, size)]).await;
     }
 }

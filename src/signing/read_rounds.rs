@@ -60,7 +60,7 @@ impl RecentReadRounds {
 #[cfg(test)]
 impl ReadRound {
     /// A round that began now.
-    pub(crate) fn of(began_seconds: u64, index: u64) -> ReadRound {
+    pub(crate) fn new(began_seconds: u64, index: u64) -> ReadRound {
         ReadRound { began_seconds, index, began: Instant::now() }
     }
 }

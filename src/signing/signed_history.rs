@@ -31,7 +31,7 @@ const VAULTS_PER_POLL: usize = 24;
 /// Number of checkpoints that are created concurrently.
 const CREATE_CONCURRENCY: usize = 8;
 /// Timeout for a ReadIndex round.
-const ROUND_TIME_MAX: Duration = Duration::from_secs(2);
+const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maintains the signed history for as long as the node runs.
 pub async fn run(services: Arc<SigningServices>, interval: Duration) {
@@ -40,7 +40,7 @@ pub async fn run(services: Arc<SigningServices>, interval: Duration) {
             () = services.changes.contradicted() => {}
             () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
-        for noted in services.changes.take_contradictions() {
+        for noted in services.changes.take_divergences() {
             check(&services, noted).await;
         }
         step_down(&services);
@@ -53,10 +53,10 @@ pub async fn run(services: Arc<SigningServices>, interval: Duration) {
 /// Quarantines a vault if the checkpoint against it has enough cosignatures; else only logs it.
 async fn check(services: &SigningServices, noted: RecordedCheckpoint) {
     let RecordedCheckpoint { vault, size, root } = noted;
-    services.signer.count_contradiction();
+    services.signer.count_divergence();
     let counts = match recorded_note(services, vault, size) {
         Ok(note) => owner(services, vault)
-            .and_then(|row| Voters::of(&services.access.directory.copy, row.owner))
+            .and_then(|row| Voters::for_shard(&services.access.directory.copy, row.owner))
             .is_some_and(|voters| voters.count(&note)),
         Err(failure) => {
             error!(%vault, size, %failure, "failed to read recorded checkpoint");
@@ -64,7 +64,7 @@ async fn check(services: &SigningServices, noted: RecordedCheckpoint) {
         }
     };
     if !counts {
-        error!(%vault, size, %root, "ignoring contradicting checkpoint with too few cosignatures");
+        error!(%vault, size, %root, "ignoring conflicting checkpoint with too few cosignatures");
         return;
     }
     error!(%vault, size, %root, "quarantining vault: a quorum signed a history that differs from the local one");
@@ -106,10 +106,10 @@ fn step_down(services: &SigningServices) {
 /// Creates and proposes checkpoints of due vaults in shards that this node leads.
 async fn record_due(services: &Arc<SigningServices>, interval: Duration) {
     let mut due: Vec<(VaultRef, VaultRow)> = Vec::new();
-    for vault in services.changes.due(interval) {
+    for vault in services.changes.vaults_due(interval) {
         match owner(services, vault) {
             // A deleted vault accepts no more writes, and its data may be gone.
-            Some(row) if row.status.is_deleted() => services.changes.forget(vault),
+            Some(row) if row.status.is_deleted() => services.changes.remove_vault(vault),
             // The vault's log is signed once its restore has ended.
             Some(row) if row.status.is_closed() => services.changes.postpone(vault),
             Some(row) if services.access.shards.leads(row.owner) => due.push((vault, row)),
@@ -142,7 +142,8 @@ async fn sign_head(
     shard: ShardId,
 ) -> Result<Arc<SignedCheckpoint>, Failure> {
     // Reads after the round include everything acknowledged before it began.
-    let round = services.read_rounds.recent(&services.access.shards, shard, ROUND_TIME_MAX).await;
+    let round =
+        services.read_rounds.recent(&services.access.shards, shard, READ_INDEX_TIMEOUT).await;
     let round = round.map_err(|_| Failure::NotLeader { shard, leader: None })?;
     let row = owner(services, vault).ok_or(Failure::UnknownVault(vault))?;
     let (log_epoch, size, root) = (row.log_epoch, row.log_size, row.log_root);

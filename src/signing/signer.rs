@@ -51,9 +51,9 @@ impl LogHead {
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum SignError {
-    #[error("a longer log of {signed} blocks was already signed")]
+    #[error("cannot sign an older checkpoint: a log of {signed} blocks was already signed")]
     Outdated { signed: u64 },
-    #[error("the log contradicts a checkpoint that this node signed")]
+    #[error("the log conflicts with a checkpoint that this node signed")]
     Contradiction,
     /// The rows cannot be read.
     #[error(transparent)]
@@ -88,7 +88,7 @@ pub struct Signer {
     reader: StateReader,
     logs: Mutex<HashMap<(VaultRef, u64), Arc<SignStateCell>>>,
     cosignatures: AtomicU64,
-    contradictions: AtomicU64,
+    divergences: AtomicU64,
 }
 
 impl Signer {
@@ -107,7 +107,7 @@ impl Signer {
             reader: reader.clone(),
             logs: Mutex::default(),
             cosignatures: AtomicU64::new(0),
-            contradictions: AtomicU64::new(0),
+            divergences: AtomicU64::new(0),
         }
     }
 
@@ -140,9 +140,9 @@ impl Signer {
             Decision::Contradiction => {
                 error!(
                     origin = %checkpoint.origin, size = state.size,
-                    "log contradicts a checkpoint that this node signed; no longer signing it"
+                    "log conflicts with a checkpoint that this node signed; refusing to sign it"
                 );
-                self.contradictions.fetch_add(1, Ordering::Relaxed);
+                self.divergences.fetch_add(1, Ordering::Relaxed);
                 return Err(SignError::Contradiction);
             }
         }
@@ -171,14 +171,14 @@ impl Signer {
         self.cosignatures.load(Ordering::Relaxed)
     }
 
-    /// Number of detected contradictions between two histories of one log, locally or between this node and a peer.
-    pub fn contradictions(&self) -> u64 {
-        self.contradictions.load(Ordering::Relaxed)
+    /// Number of detected divergences between two histories of one log, locally or between this node and a peer.
+    pub fn divergences(&self) -> u64 {
+        self.divergences.load(Ordering::Relaxed)
     }
 
-    /// Counts a contradiction between this node's log and another's.
-    pub fn count_contradiction(&self) {
-        self.contradictions.fetch_add(1, Ordering::Relaxed);
+    /// Counts a divergence between this node's log and another's.
+    pub fn count_divergence(&self) {
+        self.divergences.fetch_add(1, Ordering::Relaxed);
     }
 
     fn log(&self, vault: VaultRef, log_epoch: u64) -> Arc<SignStateCell> {

@@ -53,19 +53,19 @@ impl ChannelPool {
     /// Like `channel`, but issues the membership tokens for `advertised`, the address at which peers reach the target
     /// node.
     pub fn channel_as(&self, address: &str, advertised: &str) -> Option<NodeChannel> {
-        self.pooled(&self.channels, address, advertised, |endpoint| endpoint)
+        self.pooled_channel(&self.channels, address, advertised, |endpoint| endpoint)
     }
 
     /// The channel to `address` for streams that are relayed to clients. `None` if the address is malformed.
     pub fn stream_channel(&self, address: &str) -> Option<NodeChannel> {
-        self.pooled(&self.stream_channels, address, address, |endpoint| {
+        self.pooled_channel(&self.stream_channels, address, address, |endpoint| {
             endpoint
                 .initial_stream_window_size(RELAY_WINDOW_BYTES)
                 .initial_connection_window_size(RELAY_CONNECTION_WINDOW_BYTES)
         })
     }
 
-    fn pooled(
+    fn pooled_channel(
         &self,
         pool: &Mutex<BTreeMap<String, NodeChannel>>,
         address: &str,
@@ -116,7 +116,7 @@ impl Service<http::Request<Body>> for NodeChannel {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let mut request = request.map(|body| Body::new(Summed(body)));
+        let mut request = request.map(|body| Body::new(ChecksummedBody(body)));
         let (name, value) = HAS_CHECKSUMS;
         request.headers_mut().insert(name, HeaderValue::from_static(value));
         let pass = self.pass.value();
@@ -129,9 +129,9 @@ impl Service<http::Request<Body>> for NodeChannel {
 }
 
 /// A request body whose messages get checksums.
-struct Summed(Body);
+struct ChecksummedBody(Body);
 
-impl HttpBody for Summed {
+impl HttpBody for ChecksummedBody {
     type Data = Bytes;
     type Error = Status;
 

@@ -32,7 +32,8 @@ const BY_ADDRESS: NodeId = NodeId(0);
 /// Prefixes of the signed bytes, so that a token cannot be confused with another statement that the node signs.
 const PURPOSE: &[u8] = b"forwarded request\0";
 const MEMBER_PURPOSE: &[u8] = b"request of a member\0";
-/// Validity of a new token in seconds. If clocks differ by more, requests are only counted twice.
+/// Validity of a new token in seconds. If clock skew exceeds it, the only effect is that forwarded requests count
+/// against limits on both nodes.
 const VALID_S: u64 = 3600;
 /// Maximum length of a token in bytes: three numbers and a signature.
 const PASS_BYTES_MAX: usize = 160;

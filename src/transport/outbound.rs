@@ -283,7 +283,7 @@ impl LaneTask {
             Err(_) => false,
         };
         if !is_there {
-            self.shared.state.registry().forget_address(self.node, &address);
+            self.shared.state.registry().remove_address(self.node, &address);
         }
         connected
     }

@@ -33,7 +33,7 @@ const _: () = assert!(
 );
 const _: () = assert!(FRAME_BYTES + FRAME_MESSAGES * OVERHEAD_BYTES < MESSAGE_BYTES_MAX);
 
-/// What happened to a pushed message.
+/// The result of enqueuing a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum PushOutcome {
     Queued,

@@ -61,7 +61,7 @@ macro_rules! fail_point {
         #[cfg(feature = "failpoints")]
         {
             if fail::list().iter().any(|(configured, _)| configured == $name) {
-                tracing::warn!(fail_point = $name, "at a fail point");
+                tracing::warn!(fail_point = $name, "fail point triggered");
             }
             fail::fail_point!($name);
         }

@@ -19,7 +19,7 @@ use super::{KEPT_PER_VAULT, VaultSnapshotError};
 const DIRECTORY: &str = "vault-snapshots";
 /// Suffix of a snapshot.
 const LINES: &str = ".jsonl";
-/// Bytes written between two syncs, so that the node's log never waits behind many of them.
+/// Bytes written between two fsyncs. Bounds the dirty data that can delay an fsync of the write-ahead log.
 const SYNC_BYTES: u64 = 8 << 20;
 const BUFFER_BYTES: usize = 256 << 10;
 /// Upper bound for the space that snapshots must leave free, in bytes.
@@ -71,14 +71,14 @@ impl Files {
     ) -> Outcome<SnapshotWriter<'a>> {
         let folder = self.folder(vault);
         create_directories(&folder).map_err(failed("create", &folder))?;
-        self.check_room()?;
+        self.check_disk_space()?;
         let path = self.path(vault, height);
         let file = AtomicFile::create(&path, IfExists::Replace).map_err(failed("create", &path))?;
         let out = BufWriter::with_capacity(BUFFER_BYTES, MeasuredWriter::new(file));
         Ok(SnapshotWriter { out, path, vault, synced: 0, files: self, go_on })
     }
 
-    fn check_room(&self) -> Outcome<()> {
+    fn check_disk_space(&self) -> Outcome<()> {
         let space =
             DiskSpace::of(&self.root).map_err(failed("measure the free space of", &self.root))?;
         let (free, min) = (space.free_bytes, (self.reserve)(space.total_bytes));
@@ -88,7 +88,7 @@ impl Files {
     /// Converts a write error, with a distinct error for a full disk.
     fn write_failed(&self, path: &Path, error: io::Error) -> VaultSnapshotError {
         let is_full = error.kind() == io::ErrorKind::StorageFull;
-        match self.check_room() {
+        match self.check_disk_space() {
             Err(full @ VaultSnapshotError::DiskSpace { .. }) if is_full => full,
             _ => failed("write", path)(error),
         }
@@ -212,7 +212,7 @@ impl SnapshotWriter<'_> {
                 out.get_ref().get_ref().as_file().sync_data()
             })?;
             self.synced = self.out.get_ref().measure().bytes();
-            self.files.check_room()?;
+            self.files.check_disk_space()?;
         }
         Ok(())
     }

@@ -19,12 +19,12 @@ use tokio::task::JoinSet;
 /// Maximum number of concurrent block requests.
 const IN_FLIGHT_MAX: usize = 32;
 /// Timeout for reading one block.
-const RESPONSE_MAX: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A vault's chain as stored on one replica.
 #[derive(Debug, Default)]
 pub(crate) struct Chain {
-    /// Headers and transactions, from genesis on.
+    /// Headers and transactions, starting at genesis.
     pub(crate) blocks: Vec<(BlockHeader, Vec<Transaction>)>,
 }
 
@@ -109,7 +109,7 @@ async fn read_block(
         height,
     };
     let mut reads = ReadServiceClient::new(replica.channel()).max_decoding_message_size(64 << 20);
-    let reply = tokio::time::timeout(RESPONSE_MAX, reads.get_block(request)).await;
+    let reply = tokio::time::timeout(RESPONSE_TIMEOUT, reads.get_block(request)).await;
     let reply = reply.map_err(|_| failed("timed out".to_owned()))?;
     let reply = reply.map_err(|status| failed(status.to_string()))?;
     let found = reply.into_inner().block.ok_or_else(|| failed("block not found".to_owned()))?;

@@ -15,7 +15,7 @@ use super::recorder::Recorder;
 use super::witnesses::{WATCH_FROM, watcher_name};
 
 /// Timeout for listing all entities of a vault on one replica.
-const RESPONSE_MAX: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// A round with fewer acknowledged writes proves nothing.
 const ACKNOWLEDGED_MIN: u64 = 100;
 
@@ -97,7 +97,7 @@ async fn check_entities(recorder: &Recorder, copies: &Copies) -> u64 {
     for (&vault, (_, replicas)) in copies {
         let mut expected = None;
         for replica in replicas {
-            let reply = tokio::time::timeout(RESPONSE_MAX, replica.entities(vault, "")).await;
+            let reply = tokio::time::timeout(RESPONSE_TIMEOUT, replica.entities(vault, "")).await;
             let held = match reply.map(|reply| reply.map_err(|error| error.to_string())) {
                 Ok(Ok(held)) => held,
                 failed => {

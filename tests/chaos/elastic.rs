@@ -23,9 +23,9 @@ use super::shard_changes::change;
 /// Request timeout while faults are injected.
 const CALL_MAX: Duration = Duration::from_secs(3);
 /// Timeout for a shard change.
-const LONG_CALL_MAX: Duration = Duration::from_secs(20);
+const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout, after the faults, for decommissioned nodes to leave and replica changes to finish.
-const SETTLED_MAX: Duration = Duration::from_secs(180);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Consecutive polls that must show no replica change. The planner may have proposed one just before it was stopped.
 const STABLE_POLLS: u32 = 3;
@@ -132,7 +132,7 @@ impl Elasticity {
                 self.submit(place, Wish::Drain).await;
             }
             _ => {
-                let client = self.client.with_deadline(LONG_CALL_MAX);
+                let client = self.client.with_deadline(LONG_CALL_TIMEOUT);
                 let random = StdRng::seed_from_u64(random.random());
                 self.tasks.spawn(change(client, self.recorder.clone(), kind, random));
             }
@@ -181,7 +181,7 @@ impl Elasticity {
                 recorder.note(&format!("waiting: {why}"));
                 noted = why.to_owned();
             }
-            let is_late = begun.elapsed() > SETTLED_MAX;
+            let is_late = begun.elapsed() > SETTLE_TIMEOUT;
             if is_late {
                 recorder.violation(format!("changes did not finish after the faults: {why}"));
             }

@@ -37,7 +37,7 @@ pub(crate) enum Kind {
     FullDisk,
     /// The disks of all nodes fill up together, and are freed together.
     FullDisks,
-    /// All nodes lose power: unsynced data is gone.
+    /// All nodes lose power: unsynced data is lost.
     PowerCut,
     /// One node's wall clock jumps, and is corrected later.
     ClockStep,

@@ -26,7 +26,7 @@ const SPARE_SLOTS: usize = 2;
 /// Timeout for nodes to become ready once faults are healed.
 pub(crate) const READY_MAX: Duration = Duration::from_secs(60);
 /// Timeout for a process to apply new fail points.
-const POINTS_MAX: Duration = Duration::from_secs(10);
+const FAIL_POINTS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for electing a replacement for an unreachable leader.
 const ELECTION_WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The metadata shard.
@@ -360,7 +360,10 @@ impl Nodes {
             if self.has_ended(number).await.is_some() {
                 return;
             }
-            assert!(begun.elapsed() < POINTS_MAX, "node {number} did not apply its fail points");
+            assert!(
+                begun.elapsed() < FAIL_POINTS_TIMEOUT,
+                "node {number} did not apply its fail points"
+            );
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -411,7 +414,7 @@ impl Nodes {
         let addresses = self.addresses();
         for number in self.in_health(Health::Running) {
             let requested =
-                client.with_deadline(POINTS_MAX / 20).status_of(&addresses[number]).await;
+                client.with_deadline(FAIL_POINTS_TIMEOUT / 20).status_of(&addresses[number]).await;
             let Ok(status) = requested else { continue };
             let mut shards = status.system.into_iter().chain(status.groups);
             let reported = shards.find(|status| status.group == shard);

@@ -20,7 +20,7 @@ pub(crate) fn show(what: impl fmt::Display) {
     let _ = writeln!(std::io::stderr(), "chaos: {what}");
 }
 
-/// Where the directories of failed rounds are created; by default the system's temporary directory.
+/// Parent of the directories of failed rounds; by default the system's temporary directory.
 pub(crate) const DIRECTORY_VARIABLE: &str = "LEDGER_CHAOS_REPORTS";
 /// Number of violations to print; the saved report has all of them.
 const PRINTED_MAX: usize = 12;

@@ -12,7 +12,7 @@ use super::faults::CLOCK_POINT;
 use super::nodes::Nodes;
 use super::workload::ATTEMPT_MAX;
 
-/// Jumps in milliseconds. Idempotency keys are remembered for an hour.
+/// Jumps in milliseconds. Idempotency keys are retained for an hour.
 pub(crate) const STEPS_MS: [i64; 4] = [-86_400_000, -3_700_000, 3_700_000, 86_400_000];
 /// Numbers of the shards that host vaults.
 pub(crate) const DATA_SHARDS: std::ops::RangeInclusive<u64> = 1..=3;
@@ -41,7 +41,7 @@ pub(crate) async fn step_between_attempts(
 }
 
 /// Counts the writes that were first sent before one of `steps_ns` and retried after it. The leader is unresponsive, so
-/// every attempt but the last runs until its timeout.
+/// every attempt except the last runs until its timeout.
 pub(crate) fn retried_over(steps_ns: &[u64], operations: &[Operation]) -> u64 {
     let attempt_ns = u64::try_from(ATTEMPT_MAX.as_nanos()).expect("less than a second");
     let is_retried = |one: &&Operation| match one.outcome {

@@ -33,11 +33,11 @@ const EACH_KIND_MAX: Duration = Duration::from_secs(240);
 const EVENT_LOG_TAIL_LINES: usize = 12;
 const VAULTS: usize = 4;
 /// How long the workload runs before the first fault.
-const CALM: Duration = Duration::from_millis(500);
+const WARMUP_TIME: Duration = Duration::from_millis(500);
 /// Timeout, after the last fault, for every vault to accept a write.
 const HEAL_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout for the replicas to converge after that.
-const LEVEL_MAX: Duration = Duration::from_secs(60);
+/// Timeout for the replicas to converge once every vault accepts writes again.
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 const LAST_READER: u32 = 1_001;
 /// Timeout of each write that probes for recovery.
 const RECOVERY_TIME: Duration = Duration::from_secs(5);
@@ -98,7 +98,7 @@ async fn round(nodes: &mut Nodes, plan: Plan, recorder: Arc<Recorder>) -> Report
     let clocks_are_wrong = mix.kinds.iter().any(|(kind, _)| kind.affects_clocks());
     let mut clients = load.start(seed);
     let mut witnesses = Witnesses::start(&load, &replicas, &folder, seed, clocks_are_wrong);
-    tokio::time::sleep(CALM).await;
+    tokio::time::sleep(WARMUP_TIME).await;
 
     let random = StdRng::seed_from_u64(seed);
     let mut faults = Faults::new(mix, random, recorder.clone(), client.clone());
@@ -127,7 +127,7 @@ async fn round(nodes: &mut Nodes, plan: Plan, recorder: Arc<Recorder>) -> Report
         vaults.iter().map(|vault| (*vault, replicas.clone())).collect()
     };
     recorder.note("replica placement is stable");
-    let copies = level(holders).await.unwrap_or_else(|error| {
+    let copies = await_convergence(holders).await.unwrap_or_else(|error| {
         recorder.violation(format!("replicas did not converge: {error}"));
         Copies::new()
     });
@@ -169,12 +169,12 @@ async fn heal(
 }
 
 /// Waits until all replicas of each vault have the same newest block.
-pub(crate) async fn level(
+pub(crate) async fn await_convergence(
     holders: BTreeMap<VaultRef, Vec<Replica>>,
 ) -> Result<Copies, ReplicaError> {
     let (begun, mut copies) = (Instant::now(), Copies::new());
     for (vault, replicas) in holders {
-        let left = LEVEL_MAX.saturating_sub(begun.elapsed());
+        let left = CONVERGENCE_TIMEOUT.saturating_sub(begun.elapsed());
         let tip = wait_converged(&replicas, &[vault], left).await?[&vault];
         copies.insert(vault, (tip, replicas));
     }

@@ -30,7 +30,7 @@ use super::nodes::Nodes;
 use super::pauses::{Measured, MoveSample, Progress};
 use super::recorder::Recorder;
 use super::report::Report;
-use super::round::{level, make_vaults};
+use super::round::{await_convergence, make_vaults};
 use super::shard_changes::PAUSE_MAX_MS;
 use super::soak::{must_be_clean, seed};
 use super::witnesses::Witnesses;
@@ -50,7 +50,7 @@ const SHARDS: [ShardId; 2] = [ShardId(1), ShardId(2)];
 /// The shard that holds the vaults of finished rounds, which keeps them out of the other shards' snapshots.
 const RESTING_SHARD: ShardId = ShardId(3);
 /// Timeout for a write, across faults, and for a successful move.
-const RESPONSE_MAX: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A duration short enough that only one fault is injected.
 const ONE_FAULT: Duration = Duration::from_millis(1);
@@ -179,7 +179,7 @@ fn start_writers(load: &Load, measured: &Arc<Measured>) -> JoinSet<()> {
     for &vault in &load.vaults {
         for contract in [Contract::Key, Contract::Sequence, Contract::Neither] {
             let number = u32::try_from(writers.len()).unwrap();
-            let client = sdk_client(&load.addresses, "writer").with_deadline(RESPONSE_MAX);
+            let client = sdk_client(&load.addresses, "writer").with_deadline(RESPONSE_TIMEOUT);
             let (recorder, measured) = (load.recorder.clone(), measured.clone());
             writers.spawn(Writer { client, recorder, measured, vault, number, contract }.run());
         }
@@ -226,7 +226,7 @@ impl Mover {
             };
             self.recorder.count("vault moves aborted");
             self.recorder.note(&format!("failed to move vaults to shard {shard}: {blocker}"));
-            if begun.elapsed() > RESPONSE_MAX {
+            if begun.elapsed() > RESPONSE_TIMEOUT {
                 self.recorder.violation(format!("timed out moving the vaults: {blocker}"));
                 return None;
             }
@@ -297,14 +297,14 @@ async fn converge_after_expiry(nodes: &Nodes, vaults: &[VaultRef]) -> Result<Cop
             if left.is_empty() {
                 break;
             }
-            if begun.elapsed() > RESPONSE_MAX {
+            if begun.elapsed() > RESPONSE_TIMEOUT {
                 return Err(format!("{replica} has {} expired entities of {vault}", left.len()));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
     let holders: BTreeMap<_, _> = vaults.iter().map(|vault| (*vault, replicas.clone())).collect();
-    level(holders).await.map_err(|error| error.to_string())
+    await_convergence(holders).await.map_err(|error| error.to_string())
 }
 
 /// Checks the recorded history. Returns the name and item count of each check.
@@ -330,7 +330,7 @@ async fn check_round(
 async fn round(nodes: &mut Nodes, progress: &mut Progress, count: usize, seed: u64) {
     let (recorder, measured) = (Arc::new(Recorder::new()), Arc::new(Measured::default()));
     let addresses = nodes.addresses();
-    let client = sdk_client(&addresses, "vault-move").with_deadline(RESPONSE_MAX);
+    let client = sdk_client(&addresses, "vault-move").with_deadline(RESPONSE_TIMEOUT);
     let vaults = make_vaults(&client, seed, VAULTS).await;
     let mover = Mover {
         client: client.clone(),
@@ -352,7 +352,7 @@ async fn round(nodes: &mut Nodes, progress: &mut Progress, count: usize, seed: u
     let faults = disturb(nodes, &mover, &moving, progress, seed).await;
     moving.await.unwrap();
     // On a fast machine, all moves finish before the first entity expires.
-    while !has_removed(&recorder) && recorder.elapsed() < RESPONSE_MAX {
+    while !has_removed(&recorder) && recorder.elapsed() < RESPONSE_TIMEOUT {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     let time = recorder.elapsed();

@@ -25,7 +25,7 @@ const PROOF_EVERY: Duration = Duration::from_millis(60);
 /// How often a watcher checks whether it can stop.
 const WATCH_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout for a watcher to receive the last block.
-const WATCH_MAX: Duration = Duration::from_secs(30);
+const WATCH_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const WATCH_FROM: u64 = 1;
 
 pub(crate) fn watcher_name(vault: VaultRef) -> String {
@@ -119,7 +119,7 @@ async fn follow(
             });
         }
         if let Some((last, since)) = reported
-            && (blocks.next_height() > last || since.elapsed() > WATCH_MAX)
+            && (blocks.next_height() > last || since.elapsed() > WATCH_TIMEOUT)
         {
             return;
         }

@@ -32,7 +32,7 @@ const PAUSE_MS: (u64, u64) = (5, 60);
 pub(crate) const CALL_MAX: Duration = Duration::from_secs(4);
 pub(crate) const ATTEMPT_MAX: Duration = Duration::from_millis(900);
 /// Timeout of the final reads. They must succeed, however slow the machine's disk is.
-const LAST_READ_MAX: Duration = Duration::from_secs(60);
+const LAST_READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// Short timeout for one client per vault, so that many of its writes have an unknown outcome.
 const IMPATIENT_MAX: Duration = Duration::from_millis(250);
 
@@ -87,7 +87,7 @@ impl Load {
         let operations = self.recorder.records.lock().operations.clone();
         let used: BTreeSet<(VaultRef, String)> =
             operations.into_iter().map(|one| (one.vault, one.key)).collect();
-        let sdk = sdk_client(&self.addresses, "last-reader").with_deadline(LAST_READ_MAX);
+        let sdk = sdk_client(&self.addresses, "last-reader").with_deadline(LAST_READ_TIMEOUT);
         for (vault, key) in used {
             let invoked_ns = self.recorder.now_ns();
             let reply = sdk.read(vault, &key, Consistency::Linearizable).await;

@@ -207,7 +207,7 @@ async fn change_watch_reports_deletion_of_expired_entity() {
         for change in changes {
             let Some(Key::Entity(key)) = change.key.clone() else { panic!("only entities") };
             match change.kind() {
-                // It had expired, so the key is created again.
+                // The entity had expired, so the key is created again.
                 ChangeKind::Created | ChangeKind::Updated => drop(cache.insert(key, change.value)),
                 _ => drop(cache.remove(&key).expect("it was reported")),
             }

@@ -303,7 +303,7 @@ async fn transaction_proofs_match_blocks(nodes: &[Node], vault: VaultRef) {
         let index = leaves.iter().position(|other| *other == leaf).expect("a leaf of the block");
         let (index, count) = (index as u64, u64::from(header.tx_count));
         assert_eq!(rfc9162::verify_inclusion(&leaf, index, count, &path, &header.tx_root), Ok(()));
-        // The returned directions lead to the root as well.
+        // Folding the Merkle path with the returned left/right directions must also yield the root.
         let root = proof.siblings.iter().fold(leaf, |below, sibling| {
             let beside = ids::digest("hash", sibling.hash.as_ref()).unwrap();
             match sibling.direction() {

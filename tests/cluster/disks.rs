@@ -190,7 +190,7 @@ async fn full_disk_transfers_leadership_without_crash() {
     cluster.servers[victim].kill();
     disks[victim].fill();
     cluster.servers[victim].resume().unwrap();
-    // It may not be ready: its replica of `_system` falls behind with the next entry.
+    // The node may not be ready: its replica of `_system` falls behind with the next entry.
     let full = format!("the disk is full on node {victim}");
     Operator::of(&cluster).eventually_reports("ledger-admin cluster-status", 10, &full).await;
 

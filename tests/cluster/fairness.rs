@@ -67,7 +67,7 @@ async fn watches_and_streams_are_limited_per_client() {
     }
     let rejected = again.ledger().write_stream(tokio_stream::pending()).await.unwrap_err();
     assert_limited(&rejected, "TOO_MANY_STREAMS", "data_streams_per_client_max", streams_max);
-    // Write streams do not lock out the other kinds, which share a second pool.
+    // Write streams do not starve other stream types, which share a second pool.
     let mut reflections = Vec::new();
     for _ in 0..streams_max {
         let (requests, outgoing) = mpsc::channel(1);

@@ -37,7 +37,7 @@ const LOG_LINES_SHOWN: usize = 8;
 /// Timeout for anything that a test waits for.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Timeout for the exit of a server that is expected to fail at startup.
-const END_TIME_MAX: Duration = Duration::from_secs(15);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A short Raft tick for tests that restart nodes often. Elections are faster, and so is startup, because a node is not
 /// ready until it has heard from all its shards.
@@ -485,7 +485,7 @@ pub(crate) fn set_variable(spec: &mut ServerSpec, name: &str, value: Option<&str
 
 /// Waits for a server to exit with an error, and returns the tail of its log.
 pub(crate) async fn rejection_of(server: &mut Server) -> String {
-    let status = server.wait_exit(END_TIME_MAX).await.unwrap();
+    let status = server.wait_exit(EXIT_TIMEOUT).await.unwrap();
     assert!(!status.success(), "the server exited successfully: {}", server.log_tail());
     server.log_tail()
 }

@@ -52,7 +52,7 @@ async fn joined_node_serves_without_replicas() {
     wait_known(&cluster).await;
     assert_serves_without_replicas(&node, &cluster).await;
 
-    // It keeps its identity across a restart, and the cluster works while it is down.
+    // The node keeps its identity across a restart, and the cluster works while it is down.
     let vault = cluster.vaults("after", 1).await[0];
     cluster.servers[3].kill();
     cluster.node(0).put(vault, "meanwhile", b"1").await.unwrap();

@@ -104,7 +104,7 @@ async fn rate_limit_applies_per_namespace_with_retry_delay() {
     node.put(busy, "a", b"2").await.unwrap();
     let Streamed::Answer(_) = streamed(&node, busy).await else { panic!("the write was rejected") };
 
-    // It also accepts requests beyond its own limit if another node has counted them.
+    // The node also accepts requests beyond its own limit if another node has counted them.
     let limited = assert_counts(&cluster, leading, busy).await;
     let node = cluster.node(far);
     node.put(busy, "a", b"4").await.unwrap();

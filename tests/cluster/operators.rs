@@ -14,7 +14,7 @@ use super::harness::*;
 const SECRET: &str = "hidden-join-secret-0123456789abcdef";
 const STORED: &str = "stored-value-of-a-customer";
 /// Timeout for a command while a node is frozen. The documented bound is 2 s, but test machines are busy.
-const RESPONSE_MAX: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Commands that the leader of `_system` serves, if there is one.
 const LISTS: [&str; 2] = ["node list", "shard list"];
 
@@ -111,7 +111,7 @@ fn is_listed(operator: &Operator, list: &str, codes: &[i32]) {
     let is_old = complaint.contains("the leader of `_system` did not respond");
     assert_eq!(is_old, code != 0, "{list}: code {code}, {complaint}");
     row(&output, "1");
-    assert!(begun.elapsed() < RESPONSE_MAX, "{list}: after {:?}", begun.elapsed());
+    assert!(begun.elapsed() < RESPONSE_TIMEOUT, "{list}: after {:?}", begun.elapsed());
 }
 
 /// Runs the status commands concurrently. Each must finish in time with its exit code and name the frozen node.
@@ -143,7 +143,7 @@ fn assert_frozen_node_is_reported(operator: &Operator, node: &str) {
                     operator.runs(&format!("ledger-admin {line} --deadline 1m"));
                 let all = format!("{output}{complaint}");
                 assert!(found == *code && all.contains(text), "{line}: code {found}, {all}");
-                assert!(begun.elapsed() < RESPONSE_MAX, "{line}: after {:?}", begun.elapsed());
+                assert!(begun.elapsed() < RESPONSE_TIMEOUT, "{line}: after {:?}", begun.elapsed());
             });
         }
     });

@@ -164,11 +164,7 @@ async fn terminate_surplus_pods(pods: &mut [Pod]) {
     }
     for pod in &mut pods[3..] {
         assert!(pod.server_mut().wait_exit(MOVES_TIME_MAX).await.unwrap().success());
-        assert!(
-            pod.log().contains("no shard needs this node for its quorum any more"),
-            "{}",
-            pod.log()
-        );
+        assert!(pod.log().contains("all shards have a quorum without this node"), "{}", pod.log());
     }
     let shards = placed("the remaining nodes respond", || async {
         pods[0].try_exec("ledger-cli shard list -o json")

@@ -89,7 +89,7 @@ async fn wait_logs_within_cap(cluster: &Cluster) {
     .await;
 }
 
-/// Waits until no node has snapshot files any more.
+/// Waits until all nodes have deleted their snapshot files.
 pub(crate) async fn wait_no_files(cluster: &Cluster) {
     eventually("snapshot files are removed after use", || async {
         for server in &cluster.servers {
@@ -157,7 +157,7 @@ async fn lagging_replica_catches_up_from_snapshot() {
     while !is_log_truncated_past(&cluster, SHARD, &ends).await {
         load.wait_more(5).await;
     }
-    // It restarts while writes continue.
+    // The node restarts while writes continue.
     cluster.resume(AWAY).await;
     load.wait_more(20).await;
     let acknowledged = load.finish().await;
@@ -216,7 +216,7 @@ async fn snapshot_transfer_survives_sender_kill() {
         |is_log_truncated_past| *is_log_truncated_past,
     )
     .await;
-    // It accepts requests immediately, but is not ready until the snapshot is installed.
+    // The node accepts requests immediately, but is not ready until the snapshot is installed.
     cluster.servers[AWAY].resume().unwrap();
     eventually("the node reports its shards", || async { cluster.node(AWAY).shards().await }).await;
     let sender = cluster.leader(SHARD).await;

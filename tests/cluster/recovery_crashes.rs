@@ -17,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The environment variable with the fail points at which a process blocks.
 pub(crate) const POINTS: &str = "FAILPOINTS";
 
-/// Makes a process block at a fail point from its next start on, or nowhere.
+/// Sets or clears the fail point at which a process blocks after its next start.
 fn arm(server: &mut Server, point: Option<&str>) {
     let point = point.map(|point| format!("snapshot::{point}=pause"));
     set_variable(server.spec_mut(), POINTS, point.as_deref());

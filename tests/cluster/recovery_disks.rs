@@ -53,9 +53,8 @@ async fn wait_voters(cluster: &Cluster, expected: &BTreeSet<u64>) {
     eventually("the new node votes everywhere", || async {
         for (number, node) in cluster.nodes().iter().enumerate() {
             let shards = node.shards().await?;
-            let unstable = shards
-                .values()
-                .find(|status| !is_settled(status, expected) || status.is_asleep);
+            let unstable =
+                shards.values().find(|status| !is_settled(status, expected) || status.is_asleep);
             if shards.len() != SHARDS || unstable.is_some() {
                 return Err(format!("{} shards at {number}: {unstable:?}", shards.len()));
             }
@@ -100,7 +99,7 @@ async fn replace_disk(leads_directory: bool) -> ReplacedDisk {
     std::fs::rename(&data_dir, &old_disk).unwrap();
     load.wait_more(20).await;
     cluster.servers[victim].resume().unwrap();
-    // It is ready once it has all data, which takes longer than a normal start.
+    // The node is ready once it has all data, which takes longer than a normal start.
     cluster.servers[victim].wait_ready(3 * WAIT_MAX).await.unwrap();
     let after = identities(&cluster).await;
     let (old, new) = (&before[victim], &after[victim]);
@@ -194,7 +193,7 @@ fn copy_directory(from: &Path, to: &Path) {
     }
 }
 
-const COPY: &str = "this data directory is a copy or was rolled back";
+const COPIED_DIRECTORY_ERROR: &str = "this data directory is a copy or was rolled back";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn copied_disk_is_rejected_during_and_after_its_original() {
@@ -219,11 +218,11 @@ async fn copied_disk_is_rejected_during_and_after_its_original() {
 
     let mut copy = Server::start(beside).unwrap();
     let output = rejection_of(&mut copy).await;
-    assert!(output.contains(COPY), "{output}");
+    assert!(output.contains(COPIED_DIRECTORY_ERROR), "{output}");
     // The rejection is permanent: the copy stays out however often it is restarted.
     copy.resume().unwrap();
     let output = rejection_of(&mut copy).await;
-    assert!(output.contains(COPY), "{output}");
+    assert!(output.contains(COPIED_DIRECTORY_ERROR), "{output}");
     cluster.assert_ready().await;
     let through = Node::at(&cluster.servers[original].address());
     through.put_with_retry(vault, "k", b"3").await;
@@ -236,7 +235,7 @@ async fn copied_disk_is_rejected_during_and_after_its_original() {
     cluster.servers[original].spec_mut().data_dir.clone_from(&copies[1]);
     cluster.servers[original].resume().unwrap();
     let output = rejection_of(&mut cluster.servers[original]).await;
-    assert!(output.contains(COPY), "{output}");
+    assert!(output.contains(COPIED_DIRECTORY_ERROR), "{output}");
 
     // The original may come back, and has all data.
     cluster.servers[original].spec_mut().data_dir = data_dir;

@@ -15,7 +15,7 @@ use super::harness::*;
 use super::proofs::set;
 
 /// Timeout for a node with an empty disk to become ready.
-const RESTORED_MAX: Duration = Duration::from_secs(120);
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout for creating vaults while some shards have no quorum.
 const QUICKLY: Duration = Duration::from_secs(10);
 
@@ -46,7 +46,7 @@ async fn rolling_disk_replacement_gated_on_readiness_loses_no_data() {
     for number in 0..3 {
         cluster.start_empty(number);
         for server in &mut cluster.servers {
-            server.wait_ready(RESTORED_MAX).await.unwrap();
+            server.wait_ready(RESTORE_TIMEOUT).await.unwrap();
         }
         assert_eq!(cluster.metric(number, "ledger_replicas_missing").await, 0.0);
     }
@@ -96,7 +96,7 @@ async fn replica_is_restored_under_heavy_write_load() {
     }
     cluster.start_empty(2);
     // Ready means that the replica is restored.
-    cluster.servers[2].wait_ready(RESTORED_MAX).await.unwrap();
+    cluster.servers[2].wait_ready(RESTORE_TIMEOUT).await.unwrap();
     let written = count.load(Ordering::Relaxed);
     let now = async || count.load(Ordering::Relaxed);
     until("writes continue", now, |now| *now > written + 20).await;

@@ -241,7 +241,7 @@ async fn cli_rejects_ambiguous_numeric_namespace_name() {
     let deleted = tool.json(&format!("namespace delete name:{victim} --yes"));
     assert_eq!(deleted["namespace"], named.to_string());
     assert_eq!(client.namespace(victim).await.unwrap().name, "production");
-    // Once the name is gone, the number is unambiguous again.
+    // Once the name is deleted, the number is unambiguous again.
     tool.json(&format!("vault delete -n {victim} -v {vault} --yes"));
     tool.json(&format!("namespace delete {victim} --yes"));
 }

@@ -237,7 +237,7 @@ impl StoppedSnapshot {
         request
     }
 
-    /// Unblocks pages and waits until no files of a vault's snapshots are left.
+    /// Resumes page transfers and waits until all vault snapshot files are deleted.
     async fn assert_left_nothing(&self, vault: VaultRef) {
         self.set(true).await;
         until("nothing is left", async || names(self.server(), vault), BTreeSet::is_empty).await;

@@ -226,7 +226,7 @@ async fn vault_retention_truncates_history_on_every_replica() {
             assert_eq!(value_at(forgets, height).await.unwrap(), Some(expected));
         }
         assert_eq!(value_at(keeps, 1).await.unwrap(), Some(b"1".to_vec()));
-        // Blocks stay, even those of heights that cannot be read any more.
+        // Blocks are retained even at heights whose state is no longer readable.
         let block = v1::GetBlockRequest { height: 1, ..about(forgets) };
         let block = node.reads().get_block(block).await.unwrap().into_inner().block;
         assert_eq!(block.expect("it is kept").transactions.len(), 1);

@@ -45,15 +45,15 @@ pub fn choose_share(vaults: &[VaultRef], writes: ShardWrites<'_>, parts: u32) ->
     // The divisor is zero if the remaining vaults have no writes.
     let count = (rest.len() as u128 * u128::from(wanted)).checked_div(u128::from(total - known));
     let count = count.map_or(0, |count| usize::try_from(count).unwrap_or(usize::MAX));
-    chosen.extend(spaced(&rest, count.min(rest.len())));
+    chosen.extend(pick_evenly_spaced(&rest, count.min(rest.len())));
     if chosen.is_empty() {
-        chosen.extend(spaced(vaults, vaults.len() / parts as usize));
+        chosen.extend(pick_evenly_spaced(vaults, vaults.len() / parts as usize));
     }
     vaults.iter().copied().filter(|vault| chosen.contains(vault)).collect()
 }
 
 /// Picks `count` evenly spaced vaults, so that old and new vaults of every namespace are represented.
-fn spaced(vaults: &[VaultRef], count: usize) -> impl Iterator<Item = VaultRef> {
+fn pick_evenly_spaced(vaults: &[VaultRef], count: usize) -> impl Iterator<Item = VaultRef> {
     let before = move |place: usize| place * count / vaults.len();
     let places = (0..vaults.len()).filter(move |place| before(*place) < before(place + 1));
     places.map(|place| vaults[place])
@@ -94,7 +94,7 @@ mod tests {
     fn share_treats_unmeasured_vaults_equally() {
         assert_eq!(chosen(5, 0, &[], 2), [3, 5]);
         assert_eq!(chosen(10, 1000, &[], 5), [5, 10]);
-        // Vault 1 has 20, so 30 of the other 80 are needed: a little more than a third of those vaults.
+        // Vault 1 has a load of 20. Half of the total needs 30 of the remaining 80, or 7 of the 20 unmeasured vaults.
         assert_eq!(chosen(21, 100, &[20], 2).len(), 1 + 7);
     }
 

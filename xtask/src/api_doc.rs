@@ -28,7 +28,7 @@ pub fn check(page: &TextFile, protocol: &FileDescriptorSet) -> Vec<Finding> {
         };
         reported.extend(methods_of(methods));
         let unknown = |names: &str, known: &BTreeSet<String>| -> Vec<String> {
-            let names = quoted(names).filter(|name| name.contains('_')).map(str::to_owned);
+            let names = code_spans(names).filter(|name| name.contains('_')).map(str::to_owned);
             names.filter(|name| !known.contains(name)).collect()
         };
         for (kind, names) in
@@ -56,14 +56,14 @@ pub fn check(page: &TextFile, protocol: &FileDescriptorSet) -> Vec<Finding> {
 /// The names in backticks in the first column of a table.
 fn first_column(text: &str, heading: &str) -> BTreeSet<String> {
     let rows = rows(text, heading);
-    rows.iter().flat_map(|row| quoted(row[0])).map(str::to_owned).collect()
+    rows.iter().flat_map(|row| code_spans(row[0])).map(str::to_owned).collect()
 }
 
 /// The methods in a cell; a name without a service belongs to the previous one.
 fn methods_of(cell: &str) -> Vec<String> {
     let mut service = "";
     let mut methods = Vec::new();
-    for name in quoted(cell) {
+    for name in code_spans(cell) {
         let method = match name.split_once('/') {
             Some((its_service, method)) => {
                 service = its_service;
@@ -84,7 +84,7 @@ fn rows<'a>(text: &'a str, heading: &str) -> Vec<Vec<&'a str>> {
     cells.skip(2).map(|row| row.split('|').map(str::trim).collect()).collect()
 }
 
-fn quoted(text: &str) -> impl Iterator<Item = &str> {
+fn code_spans(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2)
 }
 

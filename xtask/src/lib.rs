@@ -82,11 +82,11 @@ pub enum Error {
         names: Vec<String>,
     },
     /// `cargo metadata` failed.
-    #[error("cargo metadata: {0}")]
+    #[error("failed to run cargo metadata: {0}")]
     Metadata(#[from] cargo_metadata::Error),
     /// The `.proto` files do not compile.
-    #[error("proto: {0}")]
+    #[error("failed to compile the .proto files: {0}")]
     Protocol(String),
-    #[error("settings of the node: {0}")]
+    #[error("failed to read the node's settings reference: {0}")]
     Settings(String),
 }

@@ -169,7 +169,7 @@ pub fn drill(root: &Path, arguments: &[String]) -> Result<ExitStatus, Error> {
 mod tests {
     use super::*;
 
-    /// The values that a command line gives, in the order of their variables.
+    /// Parses a command line and returns its option values, ordered by variable name.
     fn parse_line(line: &str) -> Result<Vec<Option<String>>, String> {
         let arguments: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
         let (name, arguments) = arguments.split_first().expect("a command");

@@ -29,7 +29,7 @@ pub fn from_page(text: &str) -> Result<Vec<Setting>, Error> {
 }
 
 fn setting(row: &str) -> Option<Setting> {
-    let mut cells = row.split('|').map(|cell| quoted(cell.trim()));
+    let mut cells = row.split('|').map(|cell| code_span(cell.trim()));
     let env = cells.nth(1)??;
     let flag = cells.next()??.trim_start_matches('-');
     let default = cells.next()?.unwrap_or_default();
@@ -37,7 +37,7 @@ fn setting(row: &str) -> Option<Setting> {
 }
 
 /// The content of a cell that is a single code span.
-fn quoted(cell: &str) -> Option<&str> {
+fn code_span(cell: &str) -> Option<&str> {
     cell.strip_prefix('`')?.strip_suffix('`').filter(|text| !text.contains('`'))
 }
 

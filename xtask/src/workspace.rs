@@ -176,7 +176,7 @@ pub fn check_crate_dependencies(packages: &[Package]) -> Vec<Finding> {
     findings
 }
 
-/// Checks that only their owners use heavy dependencies.
+/// Checks that each heavy dependency is used only by the crates allowed to depend on it.
 pub fn check_owners(packages: &[Package]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for package in packages {

@@ -302,7 +302,7 @@ fn compiler_wrapper_skips_unused_sources() {
     let object = build.path("out/repair.o");
     let output = build.run(&["-o", object.to_str().unwrap(), "-c", "rocksdb/db/repair.cc"]);
     assert!(output.status.success() && object.exists(), "{output:?}");
-    // Nor is it part of its neighbours' group.
+    // The file is not part of its neighbors' group either.
     build.compile(0, &[]);
     build.compile(1, &[]);
 }

@@ -62,7 +62,7 @@ pub(crate) struct Sizes {
 /// Returns the size of one part of a proof.
 type Part = fn(&Sizes) -> usize;
 
-/// What the reader already knows about the log.
+/// The reader's trusted log state.
 #[derive(Clone, Copy)]
 pub(crate) enum KnownSize {
     /// No checkpoint: this is the client's first read.

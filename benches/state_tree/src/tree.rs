@@ -20,10 +20,10 @@ const PAGE_KEY_BYTES: u64 = 16;
 /// Keys per block while the tree is filled.
 const FILL_BATCH: u64 = 10_000;
 
-/// When pages are written.
+/// Flush policy for tree pages.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FlushPolicy {
-    /// As with a node's default settings.
+    /// Matches a node's default settings.
     Behind,
     EveryBatch,
 }

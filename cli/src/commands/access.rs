@@ -109,7 +109,7 @@ pub(crate) struct GrantOptions {
 }
 
 #[derive(Serialize)]
-struct Granted<'a> {
+struct GrantOutput<'a> {
     identity: &'a str,
     role: &'a str,
     on: String,
@@ -135,7 +135,7 @@ async fn grant(options: &GrantOptions, global: &GlobalOptions) -> Result<(), Fai
     let (role, identity) = (options.role.name(), &options.identity);
     let facts =
         [("identity", identity.clone()), ("role", role.to_owned()), ("on", scope.to_string())];
-    let json = Granted {
+    let json = GrantOutput {
         identity,
         role,
         on: scope.to_string(),
@@ -156,7 +156,7 @@ pub(crate) struct RemoveOptions {
 }
 
 #[derive(Serialize)]
-struct Revoked<'a> {
+struct RevokeOutput<'a> {
     removed: &'a str,
     on: String,
 }
@@ -166,7 +166,7 @@ async fn remove(options: &RemoveOptions, global: &GlobalOptions) -> Result<(), F
     let scope = options.scope.resolve(&client).await?;
     client.remove_grant(&options.identity, scope).await?;
     let facts = [("removed", options.identity.clone()), ("on", scope.to_string())];
-    let json = Revoked { removed: &options.identity, on: scope.to_string() };
+    let json = RevokeOutput { removed: &options.identity, on: scope.to_string() };
     output::facts(global.format(), &facts, &json);
     Ok(())
 }
@@ -181,7 +181,7 @@ async fn list(options: &AccessOptions, global: &GlobalOptions) -> Result<(), Fai
     let found = options.client(global)?.grants().await?;
     let json = GrantList {
         authorization_enabled: found.is_closed,
-        grants: found.grants.iter().map(Grant::of).collect(),
+        grants: found.grants.iter().map(Grant::from_proto).collect(),
     };
     output::rows(global.format(), COLUMNS, json.grants.iter().map(Grant::row).collect(), &json);
     if !found.is_closed {
@@ -210,7 +210,7 @@ async fn who_am_i(options: &AccessOptions, global: &GlobalOptions) -> Result<(),
     let json = Caller {
         identity: caller.identity.clone(),
         authorization_enabled: caller.is_closed,
-        grants: caller.grants.iter().map(Grant::of).collect(),
+        grants: caller.grants.iter().map(Grant::from_proto).collect(),
     };
     let facts = [("identity", caller.identity), ("permissions", may)];
     output::facts(global.format(), &facts, &json);
@@ -262,7 +262,7 @@ struct Grant {
 }
 
 impl Grant {
-    fn of(grant: &v1::Grant) -> Grant {
+    fn from_proto(grant: &v1::Grant) -> Grant {
         Grant {
             identity: grant.identity.clone(),
             role: role(grant),

@@ -56,7 +56,7 @@ async fn set_replication_factor(
 
 async fn info(_: &NoOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let client = session::connect(global).await?;
-    let json = SystemMembers::of(&client.cluster_info().await?);
+    let json = SystemMembers::from_proto(&client.cluster_info().await?);
     let rows = json.members.iter().map(|member| {
         let leader = if member.leader { "yes" } else { "" };
         vec![
@@ -78,7 +78,7 @@ fn can_raise_feature_level(replies: &[NodeStatusResult]) -> bool {
 }
 
 #[derive(Serialize)]
-struct Raised {
+struct FeatureLevelOutput {
     feature_level: u32,
 }
 
@@ -89,7 +89,7 @@ async fn raise_feature_level(options: &YesOption, global: &GlobalOptions) -> Res
         confirm::irreversible(what, "Finalize the upgrade?")?;
     }
     let level = session::connect(global).await?.raise_feature_level().await?;
-    let json = Raised { feature_level: level };
+    let json = FeatureLevelOutput { feature_level: level };
     output::facts(global.format(), &[("feature level", level.to_string())], &json);
     Ok(())
 }

@@ -115,7 +115,7 @@ mod tests {
         let node = responses[0].status.as_mut().unwrap().node.as_mut().unwrap();
         (node.disk_size_bytes, node.disk_free_bytes) = (50 << 30, 44 << 30);
         let rows: Vec<Vec<String>> =
-            ClusterStatus::of(&responses).nodes.iter().map(node_row).collect();
+            ClusterStatus::from_responses(&responses).nodes.iter().map(node_row).collect();
         assert_eq!(rows[0], ["0", "ready", "0", "0", "0", "12% of 50.0 GiB", ""]);
         assert_eq!(rows[1][5], "?", "a disk that has not been measured");
         assert_eq!(rows[2].join(" "), "2 unreachable 35 s - ? ? ? ?");

@@ -57,7 +57,7 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     let (client, replies) = survey::query_all_nodes(global).await?;
     let client = client.with_deadline(global.deadline);
-    let status = ClusterStatus::of(&replies);
+    let status = ClusterStatus::from_responses(&replies);
     let progress = ProgressBar::new(replies.len() as u64);
     let cluster = format!("{}\n", json::pretty(&status));
     let mut files: Files = vec![("cluster.json".to_owned(), cluster.into_bytes())];

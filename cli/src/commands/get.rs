@@ -115,7 +115,7 @@ async fn unverified(
         let json = UnverifiedEntity {
             key,
             state,
-            value: value.map(EntityValue::of),
+            value: value.map(EntityValue::from_bytes),
             height: reply.height,
         };
         output::line(global.format(), &[key.as_str(), &*text, "unverified"], &json);

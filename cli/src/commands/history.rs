@@ -236,7 +236,7 @@ fn show(format: Format, version: &KeyVersion) {
         None => format!("expired at {}", rfc3339(record.expires_at)),
     };
     let json = VersionLine {
-        value: version.value.as_deref().map(EntityValue::of),
+        value: version.value.as_deref().map(EntityValue::from_bytes),
         modified_height: record.modified_height,
         created_height: record.created_height,
         expires_at: Timestamp::of_expiry(record.expires_at),

@@ -96,7 +96,7 @@ impl FileSummary {
 
 /// Statistics of one run.
 #[derive(Serialize)]
-struct Imported {
+struct ImportOutput {
     vault: String,
     chunks: u64,
     /// Height of the last block of the import. The cluster does not report it for chunks of an earlier run.
@@ -116,7 +116,7 @@ struct ImportReport {
     bad_lines: u64,
     dry_run: bool,
     #[serde(flatten)]
-    imported: Option<Imported>,
+    imported: Option<ImportOutput>,
 }
 
 pub(crate) async fn run(options: &ImportOptions, global: &GlobalOptions) -> Result<(), Failure> {
@@ -291,7 +291,7 @@ async fn transfer(
     vault: VaultRef,
     source: &Source<'_>,
     found: FileSummary,
-) -> Result<Imported, Failure> {
+) -> Result<ImportOutput, Failure> {
     let (path, began, first) = (&source.options.file, Instant::now(), import.next_number());
     let display = ProgressDisplay::with_end(found.items(), "importing");
     if first > 1 {
@@ -335,7 +335,7 @@ async fn transfer(
     import.finish().await?;
     assert_eq!(items_skipped + items_sent, found.items(), "both passes read the same bytes");
     report(items_skipped, items_sent);
-    Ok(Imported {
+    Ok(ImportOutput {
         vault: vault.to_string(),
         chunks: found.chunks,
         height: Some(import.height()).filter(|height| *height > 0),
@@ -351,7 +351,7 @@ fn rate(items: u64, time: Duration) -> u64 {
     u64::try_from(u128::from(items) * 1_000_000 / micros).unwrap_or(u64::MAX)
 }
 
-fn show(global: &GlobalOptions, found: FileSummary, imported: Option<Imported>) {
+fn show(global: &GlobalOptions, found: FileSummary, imported: Option<ImportOutput>) {
     let FileSummary { entities, relationships, bad_lines, .. } = found;
     let json =
         ImportReport { entities, relationships, bad_lines, dry_run: imported.is_none(), imported };
@@ -360,8 +360,14 @@ fn show(global: &GlobalOptions, found: FileSummary, imported: Option<Imported>) 
         ("relationships", relationships.to_string()),
         ("bad lines", bad_lines.to_string()),
     ];
-    let Some(Imported {
-        vault, height, items_sent, items_skipped, items_per_second, seconds, ..
+    let Some(ImportOutput {
+        vault,
+        height,
+        items_sent,
+        items_skipped,
+        items_per_second,
+        seconds,
+        ..
     }) = &json.imported
     else {
         facts.push(("sent", "nothing: this is a dry run".to_owned()));

@@ -131,7 +131,7 @@ mod tests {
             ..v1::MemberStatus::default()
         };
         status.groups[1].members = vec![member(2, 4, true), member(3, 90, false)];
-        let members = members(&ClusterStatus::of(&all));
+        let members = members(&ClusterStatus::from_responses(&all));
         let rows: Vec<String> = members.iter().map(|member| row(member).join(" ")).collect();
         assert_eq!(
             rows,

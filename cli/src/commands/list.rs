@@ -218,7 +218,7 @@ async fn entities(
     let show = |entity: &Entity| {
         let json = UnverifiedEntity {
             key: &entity.key,
-            value: EntityValue::of(&entity.value),
+            value: EntityValue::from_bytes(&entity.value),
             version: entity.version,
             expires_at: Timestamp::of_expiry(entity.expires_at),
         };

@@ -37,7 +37,7 @@ pub(crate) struct CreateOptions {
 }
 
 #[derive(Serialize)]
-struct Created<'a> {
+struct CreateOutput<'a> {
     namespace: Id,
     name: &'a str,
 }
@@ -51,7 +51,7 @@ async fn create(options: &CreateOptions, global: &GlobalOptions) -> Result<(), F
     }
     let id = session::connect(global).await?.create_namespace(name).await?;
     let facts = [("namespace", id.to_string()), ("name", name.clone())];
-    output::facts(global.format(), &facts, &Created { namespace: Id(id.0), name });
+    output::facts(global.format(), &facts, &CreateOutput { namespace: Id(id.0), name });
     Ok(())
 }
 

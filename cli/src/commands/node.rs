@@ -47,7 +47,7 @@ async fn list(_: &NoOptions, global: &GlobalOptions) -> Result<(), Failure> {
     match Box::pin(survey::query_leader(global, probe)).await? {
         Replied::Leader(listed) => {
             let nodes: Vec<Node> = listed.nodes.iter().map(Node::of_listed).collect();
-            let waits: Vec<Wait> = listed.waits.iter().map(Wait::of).collect();
+            let waits: Vec<Wait> = listed.waits.iter().map(Wait::from_proto).collect();
             show(global.format(), &nodes, &waits, &listed.obstacles);
             if global.format() == Format::Table {
                 waits.iter().for_each(|wait| stdio::line(&[wait.text()]));
@@ -56,7 +56,7 @@ async fn list(_: &NoOptions, global: &GlobalOptions) -> Result<(), Failure> {
             Ok(())
         }
         Replied::Others(error, responses) => {
-            let status = ClusterStatus::of(&responses);
+            let status = ClusterStatus::from_responses(&responses);
             show(global.format(), &status.nodes, &[], &[status.fallback_warning(&error)]);
             status.exit_after_fallback(&error)
         }
@@ -201,7 +201,7 @@ async fn wait(
         let blockers =
             reply.obstacles.iter().map(|blocker| format!("waits on a blocker: {blocker}"));
         let progress: Vec<String> = counts.chain(moving).chain(blockers).collect();
-        let waits: Vec<Wait> = reply.waits.iter().map(Wait::of).collect();
+        let waits: Vec<Wait> = reply.waits.iter().map(Wait::from_proto).collect();
         let line = |wait_text: fn(&Wait) -> String| {
             progress
                 .iter()
@@ -263,7 +263,7 @@ fn moving_texts(shards: &[v1::OperatedShard], from: &[&str]) -> Vec<String> {
     };
     let moving = shards.iter().filter(leaves).flat_map(|shard| {
         shard.copies.iter().map(move |copy| {
-            let percent = ReplicaCopy::of(copy).percent() / 10 * 10;
+            let percent = ReplicaCopy::from_proto(copy).percent() / 10 * 10;
             format!("moving shard {} to {}, {percent} %", shard.shard, copy.node)
         })
     });
@@ -277,7 +277,7 @@ mod tests {
     #[test]
     fn row_of_fallback_shows_only_reported_values() {
         let responses = crate::example::replies(3, &[1], &[&[1, 2, 3], &[1, 2, 3], &[2, 3]]);
-        let cells = row(&ClusterStatus::of(&responses).nodes[0]);
+        let cells = row(&ClusterStatus::from_responses(&responses).nodes[0]);
         assert_eq!(cells.join("|"), "1|0|unreachable 35 s||2|0||?|35 s ago");
         assert_eq!(cells.len(), COLUMNS.len());
     }

@@ -46,7 +46,7 @@ pub(crate) async fn run(
     global: &GlobalOptions,
 ) -> Result<(), Failure> {
     let (client, replies) = survey::query_all_nodes(global).await?;
-    let status = ClusterStatus::of(&replies);
+    let status = ClusterStatus::from_responses(&replies);
     let known: Vec<(&str, NodeId)> =
         status.nodes.iter().map(|node| (node.name.as_str(), NodeId(node.id))).collect();
     let lost = options.lost.iter().map(|name| names::node(&known, name).map_err(Failure::usage));
@@ -246,7 +246,7 @@ mod tests {
         for (last_index, reply) in [7, 9].into_iter().zip(&mut replies) {
             reply.status.as_mut().unwrap().groups[0].last_index = last_index;
         }
-        let shards = left(&ClusterStatus::of(&replies));
+        let shards = left(&ClusterStatus::from_responses(&replies));
         assert_eq!(shards.len(), 1, "shard 1 has a quorum");
         let cells = row(&shards[0]);
         assert_eq!(cells, ["0", "3", "node 1", "9", "?", "node 0 (7)"]);

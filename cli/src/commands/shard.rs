@@ -49,7 +49,7 @@ async fn list(options: &ListOptions, global: &GlobalOptions) -> Result<(), Failu
             return Err(Failure::failed(format!("{problem}, and it did not respond: {error}")));
         }
         Replied::Others(error, responses) => {
-            let status = ClusterStatus::of(&responses);
+            let status = ClusterStatus::from_responses(&responses);
             show(global, &status.shards);
             return status.exit_after_fallback(&error);
         }
@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn row_of_fallback_shows_only_reported_values() {
-        let status = ClusterStatus::of(&replies(3, &[1], &[&[1, 2, 3], &[2, 3]]));
+        let status = ClusterStatus::from_responses(&replies(3, &[1], &[&[1, 2, 3], &[2, 3]]));
         assert_eq!(row(&status.shards[1]).join("|"), "1|1,2|1|3|?|?|?|?|?");
     }
 }

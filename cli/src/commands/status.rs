@@ -163,7 +163,7 @@ mod tests {
             let mut responses = replies(1, &[], &[]);
             let node = responses[0].status.as_mut().unwrap().node.as_mut().unwrap();
             (node.feature_level, node.known_feature_level) = (2, known);
-            level_text(ClusterStatus::of(&responses).nodes[0].process.as_ref().unwrap())
+            level_text(ClusterStatus::from_responses(&responses).nodes[0].process.as_ref().unwrap())
         };
         assert_eq!([2, 3, 0].map(text), ["2", "2, supports 3", "2"]);
     }
@@ -176,7 +176,7 @@ mod tests {
                 status.groups[1].damage = "block 7".to_owned();
             }
             responses[0].status.as_mut().unwrap().groups[0].damage = "block 9".to_owned();
-            corrupt_shards(&ClusterStatus::of(&responses))
+            corrupt_shards(&ClusterStatus::from_responses(&responses))
         };
         assert_eq!(found(&[]), [1]);
         assert_eq!(found(&[3]), [0; 0], "an unresponsive node may have an intact replica");
@@ -194,7 +194,7 @@ mod tests {
             snapshot_index: 80,
         };
         responses[0].status.as_mut().unwrap().groups[0].members = vec![member];
-        let replicas = ClusterStatus::of(&responses).replicas;
+        let replicas = ClusterStatus::from_responses(&responses).replicas;
         let rows: Vec<Vec<String>> = replicas.iter().flat_map(follower_rows).collect();
         assert_eq!(rows, [["0", "0", "1001", "id:4", "90", "10", "yes", "up to 80"]]);
         assert_eq!(rows[0].len(), FOLLOWER_COLUMNS.len());

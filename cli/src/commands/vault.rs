@@ -61,7 +61,7 @@ pub(crate) struct CreateOptions {
 }
 
 #[derive(Serialize)]
-struct Created {
+struct CreateOutput {
     vault: String,
     genesis: String,
     shard: u64,
@@ -76,7 +76,8 @@ async fn create(options: &CreateOptions, global: &GlobalOptions) -> Result<(), F
             None => client.create_vault(namespace).await?,
         };
         let (vault, hash) = (vault.to_string(), genesis.block_hash().to_string());
-        let json = Created { vault: vault.clone(), genesis: hash.clone(), shard: genesis.shard };
+        let json =
+            CreateOutput { vault: vault.clone(), genesis: hash.clone(), shard: genesis.shard };
         output::line(global.format(), &[vault, hash], &json);
     }
     Ok(())

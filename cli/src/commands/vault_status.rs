@@ -172,7 +172,7 @@ fn assess(
     if !diverged.is_empty() {
         return (Severity::Degraded, format!("DIVERGED on {}; {agree}", joined(&diverged, "and")));
     }
-    if let Some(two) = contradiction(replicas) {
+    if let Some(two) = find_divergent_pair(replicas) {
         let (one, other) = two;
         return (
             Severity::Degraded,
@@ -192,7 +192,7 @@ fn assess(
 }
 
 /// Finds two nodes with different state roots at the same height.
-fn contradiction<'a>(replicas: &[(&'a str, VaultState)]) -> Option<(&'a str, &'a str)> {
+fn find_divergent_pair<'a>(replicas: &[(&'a str, VaultState)]) -> Option<(&'a str, &'a str)> {
     let states = || {
         replicas.iter().filter_map(|(node, one)| match one {
             VaultState::Healthy { height, root } => Some((*node, *height, root)),
@@ -226,7 +226,7 @@ mod tests {
         VaultState::Healthy { height, root: root.to_owned() }
     }
 
-    fn assessed(has_quorum: bool, replicas: &[(&str, VaultState)]) -> (u8, String) {
+    fn assess_replicas(has_quorum: bool, replicas: &[(&str, VaultState)]) -> (u8, String) {
         let problem = (!has_quorum).then(|| "start node 3 or 4".to_owned());
         let outage = (!has_quorum).then_some(Outage::Shard);
         let shard = ShardCondition { problem, outage, ..ShardCondition::default() };
@@ -241,16 +241,16 @@ mod tests {
         let lost = VaultState::Unknown { error: "unreachable 35 s".to_owned() };
         let third = |replica: &VaultState| [a.clone(), b.clone(), ("2", replica.clone())];
         let fine = "OK, nodes 0, 1 and 2 are consistent and available";
-        assert_eq!(assessed(true, &third(&healthy(9, "aa"))), (0, fine.to_owned()));
+        assert_eq!(assess_replicas(true, &third(&healthy(9, "aa"))), (0, fine.to_owned()));
         let bad = "DIVERGED on node 2 since block 7; nodes 0 and 1 are consistent and available";
-        assert_eq!(assessed(true, &third(&diverged)), (10, bad.to_owned()));
+        assert_eq!(assess_replicas(true, &third(&diverged)), (10, bad.to_owned()));
         let down = "DEGRADED: unavailable on node 2; nodes 0 and 1 are consistent and available";
-        assert_eq!(assessed(true, &third(&lost)), (10, down.to_owned()));
+        assert_eq!(assess_replicas(true, &third(&lost)), (10, down.to_owned()));
         let differs = "DIFFERS between nodes 0 and 2 at the same block";
-        assert_eq!(assessed(true, &third(&healthy(9, "ff"))), (10, differs.to_owned()));
+        assert_eq!(assess_replicas(true, &third(&healthy(9, "ff"))), (10, differs.to_owned()));
         let no_quorum =
             "WRITES UNAVAILABLE: start node 3 or 4; node 0 has the only available replica";
-        assert_eq!(assessed(false, &[a.clone(), ("3", lost)]), (11, no_quorum.to_owned()));
+        assert_eq!(assess_replicas(false, &[a.clone(), ("3", lost)]), (11, no_quorum.to_owned()));
         assert_eq!(row(a.0, &a.1).len(), COLUMNS.len());
     }
 }

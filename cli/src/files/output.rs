@@ -27,7 +27,7 @@ impl Output {
     pub(crate) fn create(path: &Path, if_exists: IfExists) -> io::Result<Output> {
         match open_stream(path)? {
             Some(stream) if stream.is_terminal() => {
-                Err(io::Error::other("not writing to a terminal; redirect the output"))
+                Err(io::Error::other("refusing to write to a terminal; redirect the output"))
             }
             Some(stream) => Ok(Output::Stream(stream)),
             None if path.is_symlink() => {

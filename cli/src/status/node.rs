@@ -102,7 +102,7 @@ impl Node {
                 error: error.map(ToString::to_string),
                 lag_entries: node.behind,
             }),
-            process: summary.map(Process::of),
+            process: summary.map(Process::from_proto),
             membership: None,
         }
     }
@@ -164,7 +164,7 @@ impl Disk {
 }
 
 impl Process {
-    fn of(node: &v1::NodeSummary) -> Process {
+    fn from_proto(node: &v1::NodeSummary) -> Process {
         Process {
             cluster: node.cluster_id.clone(),
             domain: node.cluster_domain.clone(),
@@ -199,7 +199,7 @@ pub(crate) struct SystemMember {
 }
 
 impl SystemMembers {
-    pub(crate) fn of(info: &v1::GetClusterInfoResponse) -> SystemMembers {
+    pub(crate) fn from_proto(info: &v1::GetClusterInfoResponse) -> SystemMembers {
         let members = info.members.iter().map(|member| SystemMember {
             node: member.node_id,
             address: member.address.clone(),

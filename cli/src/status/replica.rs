@@ -117,7 +117,9 @@ impl Replica {
                 v1::SnapshotPhase::None | v1::SnapshotPhase::Unspecified => None,
             },
             corruption: Some(replica.damage.clone()).filter(|text| !text.is_empty()),
-            configuration: Configuration::of(replica.configuration.clone().unwrap_or_default()),
+            configuration: Configuration::from_proto(
+                replica.configuration.clone().unwrap_or_default(),
+            ),
             followers: followers.collect(),
         }
     }
@@ -145,7 +147,7 @@ impl Replica {
 }
 
 impl Configuration {
-    fn of(wire: v1::Configuration) -> Configuration {
+    fn from_proto(wire: v1::Configuration) -> Configuration {
         let ids = |ids: Vec<u64>| ids.into_iter().map(Id).collect();
         Configuration {
             voters: ids(wire.voters),

@@ -93,7 +93,7 @@ impl Shard {
             dominant_vault: shard.dominant_vault.as_ref().map(vault_text),
             adding: shard.adding.clone(),
             removing: shard.removing.clone(),
-            copies: shard.copies.iter().map(ReplicaCopy::of).collect(),
+            copies: shard.copies.iter().map(ReplicaCopy::from_proto).collect(),
             moving_vaults_to: Some(shard.brings_vaults_to).filter(|target| *target != 0),
         };
         Shard {
@@ -113,7 +113,7 @@ impl Shard {
 }
 
 impl ReplicaCopy {
-    pub(crate) fn of(copy: &v1::ReplicaCopy) -> ReplicaCopy {
+    pub(crate) fn from_proto(copy: &v1::ReplicaCopy) -> ReplicaCopy {
         ReplicaCopy {
             node: copy.node.clone(),
             received_bytes: copy.received_bytes,

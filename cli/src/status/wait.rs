@@ -3,7 +3,7 @@
 use ledger_proto::v1;
 use serde::Serialize;
 
-/// What replica placement is waiting for.
+/// A condition that delays replica placement.
 #[derive(Debug, Serialize)]
 pub(crate) struct Wait {
     /// The stable name of the reason, such as `NODE_WARMUP`.
@@ -14,7 +14,7 @@ pub(crate) struct Wait {
 }
 
 impl Wait {
-    pub(crate) fn of(wait: &v1::PlacementWait) -> Wait {
+    pub(crate) fn from_proto(wait: &v1::PlacementWait) -> Wait {
         let v1::PlacementWait { reason, description, remaining_seconds } = wait.clone();
         Wait { reason, description, remaining_seconds }
     }

@@ -78,8 +78,8 @@ struct ItemLine<'a> {
 /// Prints one item of a list.
 pub(crate) fn show_item(format: Format, item: &VerifiedItem) {
     let json = ItemLine {
-        key: KeyFields::of(&item.key),
-        value: EntityValue::of(&item.value),
+        key: KeyFields::from_key(&item.key),
+        value: EntityValue::from_bytes(&item.value),
         version: item.record.modified_height,
         expires_at: Timestamp::of_expiry(item.record.expires_at),
     };

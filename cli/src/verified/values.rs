@@ -70,7 +70,7 @@ fn item_row(key: &StateKey, value: &VerifiedValue) -> Vec<String> {
 fn item<'a>(key: &'a StateKey, value: &VerifiedValue) -> Item<'a> {
     let state = match value {
         VerifiedValue::Present { record, value } => State::Present {
-            value: EntityValue::of(value),
+            value: EntityValue::from_bytes(value),
             created_height: record.created_height,
             modified_height: record.modified_height,
             expires_at: Timestamp::of_expiry(record.expires_at),
@@ -80,5 +80,5 @@ fn item<'a>(key: &'a StateKey, value: &VerifiedValue) -> Item<'a> {
         }
         VerifiedValue::Absent => State::Absent,
     };
-    Item { key: KeyFields::of(key.as_bytes()), state }
+    Item { key: KeyFields::from_key(key.as_bytes()), state }
 }

@@ -59,7 +59,7 @@ impl Client {
             let request = v1::ListShardVaultsRequest { shard_id: Some(wire_shard(shard)), after };
             let page = self.transport.call(method::LIST_SHARD_VAULTS, None, &request).await?;
             for name in &page.vaults {
-                vaults.push(named("vaults", name)?);
+                vaults.push(parse_vault_name("vaults", name)?);
             }
             after = page.vaults.last().copied();
             if page.is_last || after.is_none() {
@@ -80,7 +80,7 @@ impl Client {
         };
         let mut busiest = Vec::with_capacity(found.busiest_vaults.len());
         for busy in &found.busiest_vaults {
-            let vault = named("busiest_vaults", &busy.vault.unwrap_or_default())?;
+            let vault = parse_vault_name("busiest_vaults", &busy.vault.unwrap_or_default())?;
             busiest.push((vault, busy.writes_per_second));
         }
         Ok((found.writes_per_second, busiest))
@@ -105,7 +105,7 @@ impl Client {
     }
 }
 
-fn named(field: &'static str, name: &v1::VaultName) -> Result<VaultRef, ClientError> {
+fn parse_vault_name(field: &'static str, name: &v1::VaultName) -> Result<VaultRef, ClientError> {
     let vault = ids::vault_ref(name.namespace_id, name.vault_id);
     vault.map_err(|_| ClientError::Malformed(field))
 }

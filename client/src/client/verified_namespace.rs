@@ -20,7 +20,7 @@ impl Client {
     /// finished.
     ///
     /// Errors: [`ClientError::NamespaceAbsent`] if the name is proved unused. With authorization, a caller without a
-    /// cluster-wide role gets `NOT_PERMITTED` for every name but those of the namespaces in which it has a role.
+    /// cluster-wide role gets `NOT_PERMITTED` for every name except those of the namespaces in which it has a role.
     pub async fn verified_namespace_id(&self, name: &str) -> Result<NamespaceId, ClientError> {
         let name = ids::namespace_name(name.to_owned())
             .map_err(|error| ClientError::Config(error.to_string()))?;

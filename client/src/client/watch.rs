@@ -38,7 +38,7 @@ pub struct BlockWatch {
 }
 
 impl Client {
-    /// Watches a vault from block `start_height` on, which is at least 1.
+    /// Watches a vault starting at block `start_height`, which is at least 1.
     pub fn watch_blocks(&self, vault: VaultRef, start_height: u64) -> BlockWatch {
         let stream = ReconnectingStream::new(self.transport.retry_policy(), "watch");
         BlockWatch {

@@ -26,7 +26,7 @@ pub struct ShardHealth {
     pub has_spare: bool,
     /// The problem or its remedy. A voter that is merely unreachable is reported with its node instead.
     pub problem: Option<String>,
-    /// Which writes fail because of the problem.
+    /// The writes that fail because of the problem.
     pub outage: Option<Outage>,
 }
 
@@ -132,7 +132,7 @@ impl<'a> ShardView<'a> {
         if let Some(set) = self.voter_sets().find(|set| self.count(set, |_| true) < quorum(set)) {
             let down = set.iter().filter(|node| !self.replicas.contains_key(node));
             let down = down.map(|node| self.name(*node)).collect();
-            return Some(to_start(down, quorum(set) - self.count(set, |_| true)));
+            return Some(restart_advice(down, quorum(set) - self.count(set, |_| true)));
         }
         let leader = self.leader();
         let voters = self.current_voters();
@@ -270,7 +270,7 @@ fn quorum(voters: &[u64]) -> usize {
 }
 
 /// Advice on which nodes to start to restore quorum.
-fn to_start(down: Vec<String>, needed: usize) -> String {
+fn restart_advice(down: Vec<String>, needed: usize) -> String {
     match (down.len(), needed) {
         (1, _) => format!("start node {}", down[0]),
         (_, 1) => format!("start node {}", joined(&down, "or")),

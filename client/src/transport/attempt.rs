@@ -31,7 +31,7 @@ impl From<Status> for Failure {
     }
 }
 
-/// What to do after a failed attempt.
+/// Retry decision after a failed attempt.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum NextStep {
     /// Do not retry: another attempt would fail the same way or be unsafe.
@@ -122,7 +122,7 @@ impl Failure {
         matches!(self, Failure::Rejected(error) if error.reason != Reason::DeadlineExceeded)
     }
 
-    /// What to do next, for a call with this effect.
+    /// Returns the retry decision for a call with this effect.
     pub(crate) fn next(&self, effect: Effect) -> NextStep {
         if self.may_have_happened() && effect == Effect::WritesEachTime {
             return NextStep::GiveUp;

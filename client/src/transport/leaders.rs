@@ -121,7 +121,7 @@ impl Leaders {
     }
 
     /// Drops the hint that `address` leads the shard for `route`, unless another leader is known by now.
-    pub(crate) fn forget(&self, route: Route, address: &str) {
+    pub(crate) fn invalidate(&self, route: Route, address: &str) {
         let mut known = self.known.lock();
         if let Some(shard) = known.shard(route)
             && known.shards.get(&shard).is_some_and(|leader| **leader == *address)
@@ -145,9 +145,9 @@ mod tests {
         leaders.learn(Route::Leader(second), None, Some("b:1"));
         assert_eq!(leaders.lookup(Route::Leader(first)).as_deref(), Some("b:1"));
         assert_eq!(leaders.lookup(Route::Any(Some(first))), None);
-        leaders.forget(Route::Leader(first), "a:1");
+        leaders.invalidate(Route::Leader(first), "a:1");
         assert_eq!(leaders.lookup(Route::Leader(first)).as_deref(), Some("b:1"));
-        leaders.forget(Route::Leader(first), "b:1");
+        leaders.invalidate(Route::Leader(first), "b:1");
         assert_eq!(leaders.lookup(Route::Leader(second)), None);
     }
 

@@ -152,7 +152,7 @@ impl Cluster {
     }
 
     /// Advances the time on every node.
-    fn pass(&mut self, ms: u64) {
+    fn advance_time(&mut self, ms: u64) {
         self.now_ms += ms;
         for id in 1..=NODES {
             self.report(id, Input::Tick);
@@ -176,7 +176,7 @@ impl Cluster {
     /// Advances the time and proposes commands.
     fn go_on(&mut self) {
         for number in 10..14 {
-            self.pass(CoreConfig::default().tick_ms);
+            self.advance_time(CoreConfig::default().tick_ms);
             self.propose(number);
             self.run_until_idle();
         }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::record::{Call, Operation, Outcome, Reply};
 
-/// What a register holds: [`ABSENT`], [`UNSEEN`] or the number of a value.
+/// A register's value: [`ABSENT`], [`UNSEEN`] or the number of a value.
 type RegisterValue = u32;
 
 /// The key is absent.
@@ -15,14 +15,14 @@ const ABSENT: RegisterValue = 0;
 /// Any value that no read saw and no replacement expects. No response can tell such values apart.
 const UNSEEN: RegisterValue = 1;
 
-/// What an operation does to a register, including its response.
+/// The effect of an operation on a register, including its response.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Effect {
     /// Sets this value unconditionally.
     Put(RegisterValue),
     /// Sets this value if the register is absent.
     Create(RegisterValue),
-    /// Sets the second value if the register holds the first.
+    /// Compare-and-swap: the expected value, then the new value.
     Replace(RegisterValue, RegisterValue),
     /// Reads this value and changes nothing.
     See(RegisterValue),
@@ -94,7 +94,7 @@ pub(super) enum SearchOutcome {
 /// reads without a response.
 pub(super) fn steps(operations: &[&Operation]) -> Vec<Step> {
     let mut numbers: BTreeMap<&[u8], RegisterValue> = BTreeMap::new();
-    for value in operations.iter().filter_map(|operation| reported(operation)) {
+    for value in operations.iter().filter_map(|operation| observed_value(operation)) {
         let next = UNSEEN + 1 + numbers.len() as RegisterValue;
         numbers.entry(value).or_insert(next);
     }
@@ -115,7 +115,7 @@ pub(super) fn steps(operations: &[&Operation]) -> Vec<Step> {
 }
 
 /// The value that an operation's response or condition refers to.
-fn reported(operation: &Operation) -> Option<&[u8]> {
+fn observed_value(operation: &Operation) -> Option<&[u8]> {
     match (&operation.call, &operation.outcome) {
         (Call::Read, Outcome::Done { reply: Reply::Value(value), .. }) => value.as_deref(),
         (Call::Replace { expected, .. }, _) => Some(expected),
@@ -242,7 +242,7 @@ impl Steps<'_> {
             effect.is_read() && effect.on(now.held).is_some()
         });
         if let Some(&place) = read {
-            return vec![self.happened(now, place, now.held)];
+            return vec![self.configuration_after(now, place, now.held)];
         }
         let mut successors = Vec::new();
         self.push_unknown(now, limit_ns, &mut successors);
@@ -253,7 +253,7 @@ impl Steps<'_> {
                 continue;
             }
             if let Some(held) = effect.on(now.held) {
-                successors.push(self.happened(now, place, held));
+                successors.push(self.configuration_after(now, place, held));
             }
         }
         successors
@@ -304,7 +304,12 @@ impl Steps<'_> {
     }
 
     /// The configuration after the completed step at index `place`.
-    fn happened(&self, now: &Configuration, place: u32, held: RegisterValue) -> Configuration {
+    fn configuration_after(
+        &self,
+        now: &Configuration,
+        place: u32,
+        held: RegisterValue,
+    ) -> Configuration {
         let mut next = now.clone();
         let sorted = next.ahead.binary_search(&place).expect_err("a step happens once");
         next.ahead.insert(sorted, place);

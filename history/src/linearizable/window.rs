@@ -22,11 +22,11 @@ pub(super) fn find(key: &Key<'_>, budget: &mut Budget) -> Window {
     let search = RefCell::new((budget, false));
     let fails = |free: &BTreeSet<usize>| {
         let (budget, is_minimization_incomplete) = &mut *search.borrow_mut();
-        let (outcome, _) = budget.search(&freed(steps, free), configurations_max);
+        let (outcome, _) = budget.search(&relax_steps(steps, free), configurations_max);
         *is_minimization_incomplete |= outcome == SearchOutcome::NotDecided;
         outcome == SearchOutcome::Illegal
     };
-    let mut free = free_after_the_contradiction(steps, &fails);
+    let mut free = relax_after_violation(steps, &fails);
     // Reads first: what remains of a contradiction is then mostly writes, which explain it.
     for only_reads in [true, false] {
         let mut chunk = steps.len().next_power_of_two();
@@ -51,8 +51,8 @@ pub(super) fn find(key: &Key<'_>, budget: &mut Budget) -> Window {
     Window { vault: *vault, key: (*name).to_owned(), operations, of, is_minimization_incomplete }
 }
 
-/// Relaxes everything that returned after the first moment at which no order was left.
-fn free_after_the_contradiction(
+/// Relaxes every operation that returned after the earliest time at which the history had no valid linearization.
+fn relax_after_violation(
     steps: &[Step],
     fails: &impl Fn(&BTreeSet<usize>) -> bool,
 ) -> BTreeSet<usize> {
@@ -68,7 +68,7 @@ fn free_after_the_contradiction(
 }
 
 /// The history with these steps relaxed. A write that began last of all is useless then, but harmless.
-fn freed(steps: &[Step], free: &BTreeSet<usize>) -> Vec<Step> {
+fn relax_steps(steps: &[Step], free: &BTreeSet<usize>) -> Vec<Step> {
     let keep = |(place, step): (usize, &Step)| {
         let is_free = free.contains(&place);
         let returned_ns = step.returned_ns.filter(|_| !is_free);

@@ -105,7 +105,7 @@ impl<'a> Draft<'a> {
     pub(crate) fn newest_bundle(&self) -> Result<TrustBundle, SystemFault> {
         let mut sequence = FIRST_BUNDLE;
         let mut newest: Option<TrustBundle> = None;
-        // Numbers have no gaps; key order differs from number order.
+        // Bundle sequence numbers are contiguous, but their keys do not sort numerically, so look them up one by one.
         while let Some(value) = self.get_bytes(&bundle_key(sequence))? {
             let key = bundle_key(sequence);
             let read = TrustBundle::decode(&value);
@@ -245,7 +245,7 @@ impl<'a> Draft<'a> {
             matches!(search, Ok(VaultSearch::Open(_)))
         })?;
         match search {
-            // That was the last vault.
+            // No vaults remain.
             Ok(VaultSearch::Open(_)) if count < count_max => Ok(VaultSearch::Ended),
             search => search,
         }

@@ -329,9 +329,9 @@ mod tests {
              vault 1              => vault 1/2 on 1 epoch 1 pending created
              active 1/1 epoch=1   => active 1/1 epoch 1
              namespace b          => namespace 2 on shard 1
-             delete-namespace 1   => refused: namespace 1 has 2 vaults
+             delete-namespace 1   => refused: namespace 1 has 2 vaults; delete them first
              delete-vault 1/1     => vault 1/1 deleted
-             delete-namespace 1   => refused: namespace 1 has 1 vaults
+             delete-namespace 1   => refused: namespace 1 has 1 vaults; delete them first
              active 1/2 epoch=1   => active 1/2 epoch 1
              delete-vault 1/2     => vault 1/2 deleted
              delete-namespace 1   => namespace 1 deleted

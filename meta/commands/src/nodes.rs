@@ -76,7 +76,7 @@ impl MetadataCommand for RegisterNode {
         if let Some(other) = nodes.iter().find(|node| node.public_key == self.public_key) {
             return Err(SystemRejection::PublicKeyTaken { node: other.id }.into());
         }
-        self.check_majorities(&nodes, draft)?;
+        self.check_quorums(&nodes, draft)?;
         for old in nodes.into_iter().filter(|node| self.replaces(node)) {
             draft.put(node_key(old.id), &NodeEntity { state: NodeState::Removed, ..old });
         }
@@ -107,7 +107,7 @@ impl RegisterNode {
 
     /// Rejects the replacement unless every shard keeps a quorum without the old node. Until a failed node is replaced,
     /// its disk may still come back.
-    fn check_majorities(&self, nodes: &[NodeEntity], draft: &Draft<'_>) -> Result<(), PlanError> {
+    fn check_quorums(&self, nodes: &[NodeEntity], draft: &Draft<'_>) -> Result<(), PlanError> {
         let Some(old) = nodes.iter().find(|node| self.replaces(node)) else { return Ok(()) };
         let is_there = |id: NodeId| {
             let node = nodes.iter().find(|node| node.id == id);

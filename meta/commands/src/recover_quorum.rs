@@ -306,7 +306,7 @@ mod tests {
             "recover 2,3                      => refused: shard 1 would have no quorum on nodes that are cluster members
              recover 2,3 1/1000@1             => refused: shard 3 would have no quorum on nodes that are cluster members
              recover 2,3 1/1001@1 3/1008@1    => refused: node ID 2 was removed from the cluster
-             recover 2,3 1/1000@2 3/1008@1    => refused: shard 1 is at epoch 1
+             recover 2,3 1/1000@2 3/1008@1    => refused: epoch mismatch: shard 1 is at epoch 1
              recover 2,3 1/1008@1 3/1008@1    => refused: shard 1 has no replica 1008
              recover 2 1/1000@1               => refused: shard 1 still has a quorum
              recover 9                        => refused: node ID 9 does not exist

@@ -72,7 +72,7 @@ impl MetadataCommand for ChangeReplicas {
         let mut added = Vec::with_capacity(self.add.len());
         for &node in &self.add {
             check_node(&entity, node, draft)?;
-            added.push(add_to(&mut entity, node, draft)?);
+            added.push(add_learner(&mut entity, node, draft)?);
         }
         check_voters(&entity, draft)?;
         let epoch = put_changing(entity, draft)?;
@@ -122,7 +122,7 @@ fn check_node(entity: &ShardEntity, node: NodeId, draft: &Draft<'_>) -> Result<(
 }
 
 /// Adds a replica as a learner.
-fn add_to(
+fn add_learner(
     entity: &mut ShardEntity,
     node: NodeId,
     draft: &mut Draft<'_>,

@@ -32,7 +32,7 @@ pub struct RestoreVault {
     pub vault: VaultRef,
     /// Name of the vault's namespace.
     pub name: String,
-    /// Which block bodies are kept.
+    /// Retention policy for block bodies.
     pub retention: Retention,
     /// The epoch of the log in the snapshot.
     pub log_epoch: u64,
@@ -72,8 +72,9 @@ impl MetadataCommand for RestoreVault {
             };
             return Err(rejection.into());
         }
-        // A quorum recovery gives all vaults of a shard an epoch above the cluster's highest one. With a fixed limit, one
-        // restore at that limit would make their backups unrestorable. Epochs count seconds, so this limit is never near.
+        // Bound the log epoch by the time in nanoseconds; real epochs count seconds and stay far below. With a fixed
+        // bound, a restore at the bound would let a later quorum recovery assign higher epochs, whose backups could not
+        // be restored.
         let too_high = SystemRejection::LogEpochTooHigh { log_epoch: self.log_epoch };
         reject_if(self.log_epoch > draft.time_ns, too_high)?;
         self.see_to_namespace(draft)?;
@@ -88,7 +89,7 @@ impl MetadataCommand for RestoreVault {
         draft.delete(pending_key(vault));
         let entity = VaultEntity { state: VaultState::Active, log_epoch, ..entity };
         draft.put(vault_key(vault), &entity);
-        // The vault's own id may be far ahead, chosen by a client; assigning skips it.
+        // A client-chosen vault ID may be far above the counter; ID allocation skips IDs that are in use.
         raise(draft, &vault_sequence(vault.namespace), self.next_vault)?;
         Ok(SystemResult::VaultToRestore { vault, log_epoch, created: true })
     }

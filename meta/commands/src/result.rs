@@ -181,13 +181,13 @@ pub enum SystemRejection {
     VaultExists { vault: VaultRef },
     #[error("vault {vault} is not being deleted")]
     VaultNotDeleting { vault: VaultRef },
-    #[error("namespace {namespace} has {vaults} vaults")]
+    #[error("namespace {namespace} has {vaults} vaults; delete them first")]
     NamespaceNotEmpty {
         namespace: NamespaceId,
         /// The number of its vaults; [`super::LIVE_VAULTS_COUNTED_MAX`] means that many or more.
         vaults: u64,
     },
-    #[error("vault {vault} is at owner epoch {current}")]
+    #[error("epoch mismatch: vault {vault} is at owner epoch {current}")]
     OtherOwnerEpoch { vault: VaultRef, current: OwnerEpoch },
     #[error("all IDs are exhausted")]
     IdsExhausted,
@@ -195,7 +195,7 @@ pub enum SystemRejection {
     NoSuchShard { shard: ShardId },
     #[error("shard {shard} has no replica {replica_id}")]
     NoSuchReplica { shard: ShardId, replica_id: ReplicaId },
-    #[error("shard {shard} is at epoch {current}")]
+    #[error("epoch mismatch: shard {shard} is at epoch {current}")]
     OtherShardEpoch { shard: ShardId, current: u64 },
     #[error("shard {shard} has a membership change in progress")]
     ShardChanging { shard: ShardId },
@@ -256,13 +256,13 @@ pub enum SystemRejection {
     #[error("too many vault moves in progress (limit {max}); retry later")]
     TooManyRelocations { max: u64 },
     /// There is no such trust bundle, or it is the first, which nothing proves.
-    #[error("trust bundle {sequence} does not exist or needs no link")]
+    #[error("trust bundle {sequence} does not exist or needs no link proof")]
     UnknownBundle { sequence: u64 },
     #[error("no active node would remain to hold replicas")]
     LastNode,
     #[error("node ID {node} is not being decommissioned")]
     NodeNotDecommissioning { node: NodeId },
-    #[error("there is no such grant")]
+    #[error("grant not found")]
     NoGrant,
     #[error("too many grants (limit {max})")]
     TooManyGrants { max: u64 },

@@ -298,8 +298,9 @@ fn parse_members(step: &Step<'_>) -> Option<SystemCommand> {
         ["change", shard] => SystemCommand::ChangeReplicas(ChangeReplicas {
             shard: ShardId(parse(shard)),
             epoch: number("epoch").expect("an epoch"),
-            add: option("add").map_or(Vec::new(), |nodes| numbers(nodes, NodeId)),
-            remove: option("remove").map_or(Vec::new(), |replicas| numbers(replicas, ReplicaId)),
+            add: option("add").map_or(Vec::new(), |nodes| parse_id_list(nodes, NodeId)),
+            remove: option("remove")
+                .map_or(Vec::new(), |replicas| parse_id_list(replicas, ReplicaId)),
         }),
         ["finish", shard] => SystemCommand::FinishChange(FinishChange {
             shard: ShardId(parse(shard)),
@@ -310,7 +311,7 @@ fn parse_members(step: &Step<'_>) -> Option<SystemCommand> {
             replicas: replicas.split(',').map(tombstone_named).collect(),
         }),
         ["recover", nodes, ref keepers @ ..] => SystemCommand::RecoverQuorum(RecoverQuorum {
-            nodes: numbers(nodes, NodeId).into_iter().collect(),
+            nodes: parse_id_list(nodes, NodeId).into_iter().collect(),
             keepers: keepers.iter().map(|keeper| keeper_named(keeper)).collect(),
             system_log_epoch: number("log").unwrap_or(0),
         }),
@@ -329,7 +330,7 @@ fn parse_members(step: &Step<'_>) -> Option<SystemCommand> {
         }),
         ["raise", level, nodes] => SystemCommand::RaiseFeatureLevel(RaiseFeatureLevel {
             level: parse(level),
-            known_by: numbers(nodes, NodeId).into_iter().collect(),
+            known_by: parse_id_list(nodes, NodeId).into_iter().collect(),
         }),
         ["stay", nodes] => set_state(NodeIntent::Stay, nodes),
         ["drain", nodes] => set_state(NodeIntent::Drain, nodes),
@@ -385,7 +386,7 @@ fn parse_vault_move(step: &Step<'_>) -> SystemCommand {
 }
 
 fn set_state(intent: NodeIntent, nodes: &str) -> SystemCommand {
-    let nodes = numbers(nodes, NodeId).into_iter().collect();
+    let nodes = parse_id_list(nodes, NodeId).into_iter().collect();
     SystemCommand::SetNodeState(SetNodeState { intent, nodes })
 }
 
@@ -411,7 +412,7 @@ fn parse<T: FromStr<Err: Debug>>(word: &str) -> T {
     word.parse().expect("a number")
 }
 
-fn numbers<T>(list: &str, id: fn(u64) -> T) -> Vec<T> {
+fn parse_id_list<T>(list: &str, id: fn(u64) -> T) -> Vec<T> {
     list.split(',').map(|one| id(parse(one))).collect()
 }
 

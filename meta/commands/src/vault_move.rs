@@ -408,7 +408,7 @@ impl MetadataCommand for EndVaultMove {
         let (id, key) = (self.id, vault_move_key(self.source));
         let record = draft.get::<VaultMoveEntity>(&key)?.filter(|record| record.id == id);
         match record.map(|record| record.decision) {
-            // Its vaults may be released already.
+            // The move's vaults may be released already.
             Some(VaultMoveDecision::Open) => {
                 return Err(SystemRejection::VaultMoveUndecided { id }.into());
             }

@@ -17,12 +17,12 @@ use crate::entity::{
 use crate::metadata_command::{InvalidCommand, MetadataCommand, Reply, check_range};
 use crate::result::{PlanError, SystemFault, SystemRejection, SystemResult, increment, reject_if};
 
-/// Which blocks of a vault keep their bodies.
+/// Retention policy for a vault's block bodies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Retention {
     /// The retention mode.
     pub mode: RetentionMode,
-    /// How many of the newest blocks are kept, if not all are; otherwise 0.
+    /// Number of most recent blocks to retain; 0 if all blocks are retained.
     pub blocks: u64,
 }
 
@@ -68,7 +68,7 @@ pub struct CreateVault {
     pub namespace: NamespaceId,
     /// The vault's id if the caller chose it; otherwise the namespace's next one is used.
     pub vault: Option<VaultId>,
-    /// Which block bodies are kept. An existing vault keeps its own rule.
+    /// Retention policy for block bodies. An existing vault keeps its own rule.
     pub retention: Retention,
 }
 
@@ -395,7 +395,7 @@ mod tests {
     fn activate_vault_rejects_wrong_epoch_or_vault() {
         let mut script = Script::new(TWO_SHARDS);
         script.run(
-            "active 1/0 epoch=2  => refused: vault 1/0 is at owner epoch 1
+            "active 1/0 epoch=2  => refused: epoch mismatch: vault 1/0 is at owner epoch 1
              active 1/1 epoch=1  => refused: vault 1/1 does not exist",
         );
         script.set_vault_state(VaultRef::new(1, 0), VaultState::Deleting);
@@ -452,7 +452,7 @@ mod tests {
         script.run(
             "deleted 1/1 epoch=1  => refused: vault 1/1 is not being deleted
              delete-vault 1/1     => vault 1/1 deleted
-             deleted 1/1 epoch=2  => refused: vault 1/1 is at owner epoch 1
+             deleted 1/1 epoch=2  => refused: epoch mismatch: vault 1/1 is at owner epoch 1
              deleted 1/1 epoch=1  => ended 1/1
              get vault/1/1        => vault 1/1 on 2 epoch 1 Deleted
              get pending/1/1      => none

@@ -103,7 +103,7 @@ pub enum PeerRequest {
     ConfirmRelease { source: ShardId, target: ShardId, probe: ReleaseProbe },
 }
 
-/// What a node confirms in a vault move.
+/// The step of a vault move that a node confirms.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReleaseProbe {
     /// A dry run: each vault could be confirmed once released. The response lists no vaults.

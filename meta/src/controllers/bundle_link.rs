@@ -24,7 +24,7 @@ pub(super) enum LinkError {
     Malformed(#[from] DecodeError),
     #[error(transparent)]
     Rejected(#[from] VerifyError),
-    #[error("the link proves a trust bundle that differs from the one in the metadata")]
+    #[error("the trust bundle in the link proof does not match the metadata")]
     OtherBundle,
 }
 

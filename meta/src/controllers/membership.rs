@@ -24,7 +24,7 @@ use crate::members::{Progress, ShardView, Step, next_step};
 /// Interval between checks during a membership change, in which each step is one entry of the shard's log.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What the local replica of a shard must do next.
+/// The next membership action of a shard's local replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Work {
     /// The shard may have been hibernated since startup, and a change needs a leader.

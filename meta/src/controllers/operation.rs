@@ -46,7 +46,7 @@ enum Entry {
     Scope(Vec<Entry>),
 }
 
-/// What an operation exchanges with its driver.
+/// State shared between an operation and its driver.
 #[derive(Default)]
 struct Io {
     actions: Vec<Action>,

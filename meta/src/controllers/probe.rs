@@ -45,7 +45,7 @@ pub(super) fn new_voters_confirm(
     cx.quorum(&next, confirms, |confirmed| is_majority(confirmed.len(), next.len()))
 }
 
-/// True if the node itself confirms that it has none of these replicas any more.
+/// True if the node itself confirms that it no longer has any of these replicas.
 pub(super) fn are_gone(
     cx: &mut Context<'_>,
     node: NodeId,

@@ -46,7 +46,7 @@ pub(super) fn reconcile(cx: &mut Context<'_>) -> Poll<Outcome> {
     Ok(Ok(Requeue::Now))
 }
 
-/// Those of the vaults that can no longer be adopted locally.
+/// Returns the vaults that can no longer be adopted locally.
 fn find_departed(
     cx: &mut Context<'_>,
     vaults: impl Iterator<Item = VaultRef>,
@@ -73,7 +73,7 @@ fn delete(cx: &mut Context<'_>, (row, entity, owner): &Departed) -> Poll<()> {
     Ok(())
 }
 
-/// True if the vault has a later owner than its row records, and that shard has no replica on the node.
+/// True if the vault has a higher owner epoch than its row records, and the owning shard has no replica on the node.
 fn is_elsewhere(node: NodeId, row: &VaultRow, entity: &VaultEntity, shard: &ShardEntity) -> bool {
     row.is_released
         && entity.owner_epoch > row.owner_epoch

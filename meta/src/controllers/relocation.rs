@@ -73,7 +73,7 @@ pub(super) fn reconcile(cx: &mut Context<'_>, transit: ShardId) -> Poll<Outcome>
             match move_vaults(cx, &begin, pause_max(record.pause_max_ms), VAULT_MOVE_TIMEOUT)? {
                 Ok(moved) if moved.owner == begin.target => {
                     let (from, to) = (begin.source.0, begin.target.0);
-                    info!(from, to, "completed vault move for relocation");
+                    info!(from, to, "moved vaults between shards as a relocation step");
                     Ok(Requeue::Now)
                 }
                 Ok(_) => Err("a node did not confirm the vault release".to_owned()),

@@ -19,7 +19,7 @@ use super::probe::SHARDS_DESCRIBED_MAX;
 use super::propose::report_to_system;
 use super::view::NodeView;
 
-/// Interval between checks whether a replica's rows are gone.
+/// Interval between checks whether a replica's rows have been deleted.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay before the command to destroy a replica is repeated, if its rows still exist.
 const DESTROY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -65,7 +65,7 @@ pub(super) fn report(cx: &mut Context<'_>) -> Poll<Outcome> {
         return Ok(Ok(Requeue::No));
     }
     let (node, revision) = cx.read(|node| (node.id(), node.directory().revision()));
-    let replicas = cx.read(destroyed);
+    let replicas = cx.read(destroyed_replicas);
     if replicas.is_empty() {
         return Ok(Ok(Requeue::After(POLL_INTERVAL, "removed replicas are not destroyed yet")));
     }
@@ -76,7 +76,7 @@ pub(super) fn report(cx: &mut Context<'_>) -> Poll<Outcome> {
 }
 
 /// The replicas with a tombstone that no longer exist locally, up to the limit of one report.
-fn destroyed(node: &dyn NodeView) -> Vec<(ShardId, ReplicaId)> {
+fn destroyed_replicas(node: &dyn NodeView) -> Vec<(ShardId, ReplicaId)> {
     let is_destroyed = |tombstone: &TombstoneEntity| match node.stored_replica(tombstone.shard) {
         Some(replica_id) => replica_id != tombstone.replica_id,
         // Unreadable rows may still exist.

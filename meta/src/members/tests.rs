@@ -29,7 +29,7 @@ pub(crate) fn shard(id: u64, nodes: &[u64]) -> ShardEntity {
     ShardEntity { id: ShardId(id), epoch: 1, replicas: replicas.collect() }
 }
 
-/// What `ChangeReplicas` does to a shard's entity.
+/// The effect of `ChangeReplicas` on a shard's entity.
 pub(crate) fn change(
     shard: &mut ShardEntity,
     add: &[(ReplicaId, NodeId)],
@@ -61,7 +61,7 @@ pub(crate) fn replace(
     change(shard, &[(replica_id, node)], |one| one.replica_id == old);
 }
 
-/// What `FinishChange` does to a shard's entity.
+/// The effect of `FinishChange` on a shard's entity.
 pub(crate) fn finish(shard: &mut ShardEntity) {
     shard.replicas.retain(|one| one.in_new_set);
     for one in &mut shard.replicas {
@@ -326,7 +326,7 @@ fn step_removes_abandoned_replica_as_learner_or_voter() {
     let at = |view: ShardView| ShardView { epoch: 3, ..view };
     let step = next_step(&entity, &at(view(&[2000], 5000)), false);
     assert_eq!(step, Some(Step::RemoveLearner(ReplicaId(2000))));
-    // It became a voter just before: it is removed together with the replica that it replaced.
+    // The replica has just been promoted to voter, so it is removed together with the replica that it replaced.
     let mut voting = at(view(&[2001], 5000));
     voting.voters = ids(&[1010, 1011, 2000]);
     assert_eq!(next_step(&entity, &voting, false), joint(&[2001], &[2000]));

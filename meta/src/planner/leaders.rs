@@ -289,7 +289,7 @@ mod tests {
         (leaving.into_iter().map(led).sum(), squares)
     }
 
-    /// The lowest rank of all choices of leaders for the shards from `shard` on.
+    /// The lowest rank of all choices of leaders for `shard` and all later shards.
     fn best(layout: &Layout, shard: usize, leaders: &mut [Option<usize>]) -> (usize, usize) {
         if shard == leaders.len() {
             return rank(layout, leaders);

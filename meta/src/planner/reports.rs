@@ -67,7 +67,7 @@ pub struct ShardLoad {
 
 impl ShardLoad {
     /// Clamps all values to their bounds and sorts the vaults, busiest first.
-    fn bounded(mut self) -> ShardLoad {
+    fn clamp_to_bounds(mut self) -> ShardLoad {
         self.bytes = self.bytes.min(SHARD_BYTES_MAX);
         self.writes_per_second = self.writes_per_second.min(SHARD_RATE_MAX);
         self.reads_per_second = self.reads_per_second.min(SHARD_RATE_MAX);
@@ -203,7 +203,8 @@ impl ReportTable {
             return;
         }
         let since = before.filter(|before| before.node == node).map_or(now, |before| before.since);
-        let record = LeaderRecord { node, since, last_contact_at: now, load: load.bounded() };
+        let record =
+            LeaderRecord { node, since, last_contact_at: now, load: load.clamp_to_bounds() };
         self.leaders.insert(record.load.shard, record);
     }
 

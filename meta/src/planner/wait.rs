@@ -13,7 +13,7 @@ pub(super) const WAITS_MAX: usize = 64;
 /// A delay of placement.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Wait {
-    /// What is being waited for.
+    /// The condition that delays placement.
     pub reason: WaitReason,
     /// When the wait ends, on the planner's clock; `None` if it ends with an event instead of a timeout.
     pub until: Option<Duration>,
@@ -26,7 +26,7 @@ impl Wait {
     }
 }
 
-/// What placement is waiting for.
+/// A condition that delays replica placement.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "fields are named after what they hold")]
 pub enum WaitReason {
@@ -50,7 +50,7 @@ pub enum WaitReason {
     MembershipChanges { shards: usize },
 }
 
-/// What is known about the absence of a node. It determines how long the planner waits for the node.
+/// The known cause of a node's absence. It determines how long the planner waits for the node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Absence {
     /// The node stopped reporting without notice.

@@ -24,7 +24,7 @@ struct Client {
 
 impl Clients {
     /// Processes a transaction and returns any sequence number violations.
-    pub(super) fn take(&mut self, transaction: &Transaction) -> Vec<FindingKind> {
+    pub(super) fn check_sequence(&mut self, transaction: &Transaction) -> Vec<FindingKind> {
         let (requested, is_keyed) = match transaction.dedup {
             Dedup::None => return Vec::new(),
             Dedup::Sequence(requested) => (Some(requested), false),

@@ -19,7 +19,7 @@ pub struct Finding {
     pub kind: FindingKind,
 }
 
-/// What is wrong with a block, a transaction or an operation.
+/// A defect that replay found in a block, a transaction or an operation.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum FindingKind {

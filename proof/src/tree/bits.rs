@@ -65,7 +65,7 @@ pub(super) fn prefix_into(key: &[u8], bits: u16, bytes: &mut Vec<u8>) {
     bytes.clear();
     bytes.extend_from_slice(&key[..len.min(key.len())]);
     if partial > 0 && bytes.len() == len {
-        // The first of a byte's nine bits only marks that the byte exists.
+        // Each key byte is encoded as nine bits: a presence marker, then the eight data bits.
         bytes[whole] &= !(0xff >> (partial - 1));
     }
 }

@@ -112,7 +112,7 @@ impl StateTree {
 const CONTRADICTION: ReadFault =
     ReadFault::Corrupt { what: "the state rows of a list do not match the tree" };
 
-/// Reads the rows from `kept` on, which does not count towards the limits, or from the first on.
+/// Reads the rows starting at `kept`, which does not count towards the limits, or at the first row.
 fn read_run(
     prefix: &[u8],
     kept: Option<&[u8]>,

@@ -20,7 +20,7 @@ const PAGE_TAG: u8 = 0;
 /// Smallest size of an entry in bytes: separator, count, hash, prefix lengths.
 const ENTRY_BYTES_MIN: usize = 39;
 
-/// A change of one stored page by a flush, in the same batch as the anchor.
+/// A write or deletion of one tree page during a flush, committed in the same batch as the tree's root record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub enum PageWrite {
@@ -123,7 +123,7 @@ pub struct PageReference {
     pub leaf_count: u64,
 }
 
-/// What a stored page commits to and which pages it refers to, for checking stored trees without opening them.
+/// A stored page's hash commitment and child references, for checking stored trees without opening them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PageSummary {
     /// Root hash of the page's subtree.

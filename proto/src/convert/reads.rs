@@ -87,7 +87,7 @@ pub fn wire_verified_key(key: &StateKey) -> Option<v1::VerifiedKey> {
     Some(v1::VerifiedKey { key: Some(key) })
 }
 
-/// Which relationships a list requests; a part that is `None` matches anything.
+/// Filter of a relationship list request; a field that is `None` matches anything.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[allow(missing_docs, reason = "fields are named after what they hold")]
 pub struct RelationshipFilter {

@@ -13,7 +13,7 @@ pub const CHUNK_BYTES_MAX: usize = 256 * 1024;
 pub const HELD_MAX: usize = 1024;
 const SNAPSHOT_ID_BYTES: usize = 16;
 
-/// A node's request for a snapshot's files, from a given position on.
+/// A node's request for a snapshot's files, starting at a given position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FetchInput {
     /// Cluster ID of the requesting node.

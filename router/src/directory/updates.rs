@@ -37,7 +37,7 @@ pub struct Delta {
     pub base: u64,
     /// The revision after the delta.
     pub revision: u64,
-    /// The changed entities as they are at `revision`, each once.
+    /// The changed entities as they are at `revision`, without duplicates.
     pub changes: Vec<EntityChange>,
 }
 
@@ -273,17 +273,20 @@ impl TypedChange {
             CLUSTER_KEY if name.is_empty() => TypedChange::Cluster(decode(value)?),
             "node" => {
                 let id = NodeId(number(name)?);
-                TypedChange::Node(id, named(key, value, |node: &NodeEntity| node_key(node.id))?)
+                TypedChange::Node(
+                    id,
+                    decode_with_id(key, value, |node: &NodeEntity| node_key(node.id))?,
+                )
             }
             "shard" => {
                 let id = ShardId(number(name)?);
-                let shard = named(key, value, |shard: &ShardEntity| shard_key(shard.id))?;
+                let shard = decode_with_id(key, value, |shard: &ShardEntity| shard_key(shard.id))?;
                 TypedChange::Shard(id, shard)
             }
             "namespace" => {
                 let id = NamespaceId(number(name)?);
                 let namespace =
-                    named(key, value, |entity: &NamespaceEntity| namespace_key(entity.id));
+                    decode_with_id(key, value, |entity: &NamespaceEntity| namespace_key(entity.id));
                 TypedChange::Namespace(id, namespace?)
             }
             "namespace-name" => {
@@ -294,7 +297,7 @@ impl TypedChange {
                 let vault = vault_named(name)?;
                 TypedChange::Vault(
                     vault,
-                    named(key, value, |entity: &VaultEntity| vault_key(entity.vault))?,
+                    decode_with_id(key, value, |entity: &VaultEntity| vault_key(entity.vault))?,
                 )
             }
             "pending" => TypedChange::Pending(vault_named(name)?, value.is_some()),
@@ -304,7 +307,7 @@ impl TypedChange {
             }
             "recovery" => {
                 let own_key = |recovery: &RecoveryEntity| recovery_key(recovery.shard);
-                TypedChange::Recovery(ShardId(number(name)?), named(key, value, own_key)?)
+                TypedChange::Recovery(ShardId(number(name)?), decode_with_id(key, value, own_key)?)
             }
             "bundle" => {
                 let sequence = number(name)?;
@@ -321,13 +324,13 @@ impl TypedChange {
                 let (shard, replica_id) = name.split_once('/').ok_or(invalid)?;
                 let own_key =
                     |stone: &TombstoneEntity| tombstone_key(stone.shard, stone.replica_id);
-                let stone = named(key, value, own_key)?;
+                let stone = decode_with_id(key, value, own_key)?;
                 let (shard, replica_id) = (number(shard)?, number(replica_id)?);
                 TypedChange::Tombstone(ShardId(shard), ReplicaId(replica_id), stone)
             }
             "grant" => {
                 let own_key = |grant: &GrantEntity| grant_key(&grant.identity, grant.scope);
-                TypedChange::Grant(key.to_owned(), named(key, value, own_key)?)
+                TypedChange::Grant(key.to_owned(), decode_with_id(key, value, own_key)?)
             }
             _ if key == AUTH_ENABLED_KEY => TypedChange::AuthorizationEnabled(value.is_some()),
             _ => return Ok(None),
@@ -340,7 +343,7 @@ fn decode<E: SystemEntity>(value: Option<&[u8]>) -> Result<Option<E>, DecodeErro
 }
 
 /// Decodes a value that contains its own ID, and checks that the ID matches the key.
-fn named<E: SystemEntity>(
+fn decode_with_id<E: SystemEntity>(
     key: &str,
     value: Option<&[u8]>,
     own_key: fn(&E) -> String,

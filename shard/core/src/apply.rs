@@ -554,7 +554,7 @@ impl PartRun<'_> {
     }
 
     /// Checks the ownership rule and returns the rejection, if any. The shard's ownership table takes precedence,
-    /// because the vault's row may already belong to a later owner.
+    /// because the vault's row may already have a higher owner epoch.
     fn rejection(
         &self,
         batch: &VaultBatch,
@@ -581,7 +581,7 @@ impl PartRun<'_> {
         }
         match row {
             None => Err(ReadFault::Corrupt { what: "owned vault has no row" }.into()),
-            // A snapshot from a later owner has already been installed.
+            // A snapshot from a shard that owns the vault at a higher epoch has already been installed.
             Some(row) if row.owner != self.shard => wrong_shard(Some(row.owner_epoch)),
             Some(row) => {
                 let is_rejected = row.status.is_deleted() && !scope.deleted;

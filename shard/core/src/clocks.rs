@@ -18,7 +18,7 @@ use crate::effects::Now;
 const NODES_MAX: usize = 64;
 /// Maximum age of a measurement used to decide whether this node's own clock is wrong.
 const FRESH_MS: u64 = 5_000;
-/// Maximum age of a measurement used for the majority's time: a node that is briefly down has not lost its clock.
+/// Maximum age of a peer's clock offset measurement in the cluster time estimate. Tolerates brief outages.
 const KNOWN_MS: u64 = 60_000;
 /// A less exact measurement replaces a more exact one after this time.
 const EXACT_MS: u64 = 1_000;

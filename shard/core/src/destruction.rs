@@ -121,7 +121,7 @@ pub fn next_step(view: &impl StateView, shard: ShardId) -> DestructionStep {
         if erased.is_empty() {
             return last_step(shard);
         }
-        let rows = erased.iter().map(|&vault| deleted(Family::Vaults, vault_row_key(vault)));
+        let rows = erased.iter().map(|&vault| row_deletion(Family::Vaults, vault_row_key(vault)));
         return DestructionStep::Vaults { rows: rows.collect(), erased };
     }
     let (mut erased, mut rows) = (Vec::new(), Vec::new());
@@ -129,9 +129,9 @@ pub fn next_step(view: &impl StateView, shard: ShardId) -> DestructionStep {
         let vault = split_owned_row_key(&key);
         if let Some(vault) = vault.filter(|&vault| is_ours(view, shard, vault, &value)) {
             erased.push(vault);
-            rows.push(deleted(Family::Vaults, vault_row_key(vault)));
+            rows.push(row_deletion(Family::Vaults, vault_row_key(vault)));
         }
-        rows.push(deleted(Family::Vaults, key));
+        rows.push(row_deletion(Family::Vaults, key));
     }
     DestructionStep::Vaults { erased, rows }
 }
@@ -220,14 +220,14 @@ fn last_step(shard: ShardId) -> DestructionStep {
         range(Family::Vaults, owned_rows_range(shard)),
     ];
     let rows = vec![
-        deleted(Family::Vaults, shard_row_key(shard)),
-        deleted(Family::Meta, promise_key(shard)),
-        deleted(Family::Meta, marker_key(shard)),
+        row_deletion(Family::Vaults, shard_row_key(shard)),
+        row_deletion(Family::Meta, promise_key(shard)),
+        row_deletion(Family::Meta, marker_key(shard)),
     ];
     DestructionStep::Last { ranges, rows }
 }
 
-fn deleted(family: Family, key: Vec<u8>) -> RowWrite {
+fn row_deletion(family: Family, key: Vec<u8>) -> RowWrite {
     RowWrite { family, key, value: None }
 }
 
@@ -295,7 +295,7 @@ mod tests {
                     let keys: Vec<_> =
                         rows.family(family).map(|(key, _)| key).filter(inside).collect();
                     let gone: Vec<_> =
-                        keys.into_iter().map(|key| deleted(family, key.to_vec())).collect();
+                        keys.into_iter().map(|key| row_deletion(family, key.to_vec())).collect();
                     rows.write(gone);
                 }
                 rows.write(single);
@@ -350,7 +350,7 @@ mod tests {
     fn destruction_keeps_data_of_released_vault() {
         let (mut rows, vault) = (MemoryRows::default(), VaultRef::new(7, 1));
         add_shard(&mut rows, GONE);
-        // Its row still names the shard that released it.
+        // The vault's row still names the shard that released it.
         add_vault(&mut rows, vault, GONE, OwnedState::Released, Some(GONE));
         let step = next_step(&rows, GONE);
         assert!(!take(&mut rows, step));
@@ -442,10 +442,10 @@ mod tests {
         rows.write([put(Family::Raft, raft_local_key(GONE), b"damaged".to_vec())]);
         assert_eq!(stored_replica(&rows, NODE, GONE), Some(ReplicaId(300)));
         assert_eq!(stored_replica(&rows, NodeId(2), GONE), None);
-        rows.write([deleted(Family::Vaults, shard_row_key(GONE))]);
+        rows.write([row_deletion(Family::Vaults, shard_row_key(GONE))]);
         assert_eq!(stored_replica(&rows, NODE, GONE), None);
         assert!(!is_gone(&rows, GONE), "an unreadable row remains");
-        rows.write([deleted(Family::Raft, raft_local_key(GONE))]);
+        rows.write([row_deletion(Family::Raft, raft_local_key(GONE))]);
         assert!(is_gone(&rows, GONE));
     }
 }

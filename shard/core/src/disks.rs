@@ -61,7 +61,7 @@ const RELAPSE_TIME_MS: u64 = 3_600_000;
 #[derive(Clone, Debug, Default)]
 pub struct SyncComparison {
     is_slow: bool,
-    /// Since when the measurements contradict `is_slow`.
+    /// The time since which the measurements have disagreed with `is_slow`.
     contradicted_since_ms: Option<u64>,
     /// Times at which the disk became slow, newest last.
     slow_at_ms: VecDeque<u64>,

@@ -348,8 +348,8 @@ pub struct MembershipUpdate {
     pub replicas: Vec<Replica>,
 }
 
-/// What the executor must write for one shard in the step's write batch (invariant I7: the hard state is written with
-/// the entries of its own Ready).
+/// The state that the executor must persist for one shard in the step's write batch (invariant I7: the hard state is
+/// written with the entries of its own Ready).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Persist {
     /// Shard whose Raft state is persisted.
@@ -386,7 +386,7 @@ pub struct FetchLog {
     pub low: u64,
     /// One past the last log index to read.
     pub high: u64,
-    /// Bytes after which to stop; at least one entry is returned.
+    /// Size limit in bytes; at least one entry is returned.
     pub max_bytes: u64,
 }
 

@@ -116,7 +116,7 @@ pub enum VerifyFailure {
 /// The number of rows in each column family.
 pub type RowCounts = [u64; Family::ALL.len()];
 
-/// Which rows are checked.
+/// Scope of an integrity check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Extent {
     /// All headers, the block log, the transactions of the newest blocks, all current keys.

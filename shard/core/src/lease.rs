@@ -87,20 +87,21 @@ mod tests {
 
     const LEASE: Lease = Lease { term: 7, expires_ms: 1_400, commit: 20, applied: 20 };
 
-    fn published(lease: Lease) -> PublishedLease {
+    fn published_lease(lease: Lease) -> PublishedLease {
         PublishedLease { lease: Some(lease), ..PublishedLease::default() }
     }
 
     #[test]
     fn read_waits_for_the_commit_index() {
-        let begin = |applied| published(Lease { applied, ..LEASE }).begin_read(1_000).unwrap();
+        let begin =
+            |applied| published_lease(Lease { applied, ..LEASE }).begin_read(1_000).unwrap();
         assert_eq!((begin(19).index, begin(19).is_applied), (20, false));
         assert!(begin(20).is_applied);
     }
 
     #[test]
     fn read_is_not_confirmed_after_expiry_withdrawal_or_reelection() {
-        let mut lease = published(LEASE);
+        let mut lease = published_lease(LEASE);
         let read = lease.begin_read(1_000).unwrap();
         assert!(lease.confirms(read, 1_399));
         assert!(!lease.confirms(read, 1_400));
@@ -113,7 +114,7 @@ mod tests {
 
     #[test]
     fn renewal_starts_once_per_lease_in_its_second_half() {
-        let mut lease = published(LEASE);
+        let mut lease = published_lease(LEASE);
         let renewals = [1_200, 1_201, 1_202].map(|ms| lease.begin_read(ms).unwrap().must_renew);
         assert_eq!(renewals, [false, true, false]);
         lease.publish(Some(Lease { commit: 21, ..LEASE }));

@@ -19,7 +19,7 @@ use crate::peers::{Peers, Ping};
 use crate::replica::{RaftReplica, WakePriority};
 
 /// Maximum number of ticks replayed after a stall. More would trigger spurious elections, and would cut short the
-/// period in which followers reject votes, which raft-rs counts in ticks (trap 17).
+/// period in which followers reject votes, which raft-rs counts in ticks (raft-rs pitfall 17).
 const TICK_DEBT_MAX: u64 = 2;
 
 /// Ticks between checks whether this node is catching up. Much shorter than the interval between leadership transfers.
@@ -123,15 +123,19 @@ impl NodeCore {
                 self.started(shard).fetched(low, entries, effects);
             }
             Input::Unreachable(node) => self.unreachable(node),
-            Input::TransferLeader { shard, to } => self.tell(shard, |one| one.transfer(to)),
+            Input::TransferLeader { shard, to } => {
+                self.deliver_to_replica(shard, |one| one.transfer(to))
+            }
             Input::GiveUpLead { shard, attempt } => {
                 let lagging_nodes = self.peers.lagging().clone();
-                self.tell(shard, |one| one.give_up_lead(attempt, &lagging_nodes));
+                self.deliver_to_replica(shard, |one| one.give_up_lead(attempt, &lagging_nodes));
             }
-            Input::Campaign { shard } => self.tell(shard, |one| one.campaign(now.monotonic_ms)),
-            Input::Wake { shard } => self.tell(shard, RaftReplica::note_activity),
+            Input::Campaign { shard } => {
+                self.deliver_to_replica(shard, |one| one.campaign(now.monotonic_ms))
+            }
+            Input::Wake { shard } => self.deliver_to_replica(shard, RaftReplica::note_activity),
             Input::ChangeMembers { shard, epoch, change } => {
-                self.tell(shard, |one| one.change_members(epoch, &change));
+                self.deliver_to_replica(shard, |one| one.change_members(epoch, &change));
             }
             // The replica may have been closed and reopened since it requested these two.
             Input::SnapshotCreated { shard, to, manifest } => match self.visit(shard) {
@@ -139,16 +143,20 @@ impl NodeCore {
                 None => effects.releases.extend(manifest.map(|manifest| manifest.id)),
             },
             Input::SnapshotProgress { shard, id, place: (file, offset) } => {
-                self.tell(shard, |one| one.snapshot_progress(id, file, offset));
+                self.deliver_to_replica(shard, |one| one.snapshot_progress(id, file, offset));
             }
             Input::SnapshotFetched { shard, id, verified } => match self.visit(shard) {
                 Some(replica) => replica.snapshot_fetched(id, verified, effects),
                 None => effects.discards.push((shard, id)),
             },
-            Input::Corrupt { shard, is_stopped } => self.tell(shard, |one| one.corrupt(is_stopped)),
-            Input::LogCorrupt { shard } => self.tell(shard, |one| one.log_corrupt(effects)),
+            Input::Corrupt { shard, is_stopped } => {
+                self.deliver_to_replica(shard, |one| one.corrupt(is_stopped))
+            }
+            Input::LogCorrupt { shard } => {
+                self.deliver_to_replica(shard, |one| one.log_corrupt(effects))
+            }
             Input::NameMembers { shard, members } => {
-                self.tell(shard, |one| one.name_members(&members));
+                self.deliver_to_replica(shard, |one| one.name_members(&members));
             }
             Input::Forgot { shard, term } => self.started(shard).forgot(term),
             Input::Repaired { shard, is_done } => self.started(shard).repaired(is_done),
@@ -330,7 +338,7 @@ impl NodeCore {
     }
 
     /// Passes an input on to the shard's replica, if there is one.
-    fn tell(&mut self, shard: ShardId, input: impl FnOnce(&mut RaftReplica)) {
+    fn deliver_to_replica(&mut self, shard: ShardId, input: impl FnOnce(&mut RaftReplica)) {
         if let Some(replica) = self.visit(shard) {
             input(replica);
         }

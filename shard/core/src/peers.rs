@@ -85,7 +85,7 @@ impl Peers {
         &self.lagging
     }
 
-    /// Ticks since the last message of a node; the timeout if none is remembered.
+    /// Ticks since the last message from a node, or the timeout if no message is recorded.
     pub(crate) fn ticks_since_contact(&self, node: NodeId) -> usize {
         self.peers.get(&node).map_or(self.timeout_ticks, |peer| peer.ticks_since_contact)
     }
@@ -138,7 +138,7 @@ impl Peers {
         self.peers.entry(node).or_insert_with(silent).dependents.insert(shard);
     }
 
-    /// Records that a replica is not quiesced any more.
+    /// Records that a replica is no longer quiesced.
     pub(crate) fn remove_dependent(&mut self, shard: ShardId) {
         for peer in self.peers.values_mut() {
             peer.dependents.remove(&shard);

@@ -295,7 +295,7 @@ impl<'a> Values<'a> {
         Values { view, vault, body: None }
     }
 
-    /// A version of an entity's key as an entity.
+    /// Converts a stored version of a key into an entity.
     fn entity(&mut self, state_key: &[u8], version: Version) -> Result<Entity, ReadFault> {
         let record = version.record;
         let key = StateKey::as_entity(state_key)

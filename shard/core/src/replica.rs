@@ -269,7 +269,7 @@ impl RaftReplica {
 
     /// The state machine's rows up to this index are written.
     pub(crate) fn applied(&mut self, index: u64) {
-        // Only the driver advances raft's applied index, and only forward (trap 6).
+        // Only the driver advances raft's applied index, and only forward (raft-rs pitfall 6).
         assert!(
             index >= self.applied && index <= self.apply_sent,
             "the applied index must be monotonic and not beyond the entries sent to apply"
@@ -313,7 +313,7 @@ impl RaftReplica {
             if !self.raw.has_ready() {
                 break;
             }
-            // Nothing is stepped or proposed until raft has advanced past the Ready (trap 3).
+            // Nothing is stepped or proposed until raft has advanced past the Ready (raft-rs pitfall 3).
             let ready = self.raw.ready();
             self.handle_ready(ready, effects);
         }
@@ -354,9 +354,9 @@ impl RaftReplica {
         for state in ready.take_read_states() {
             self.confirm_reads(&state);
         }
-        // A leader's messages promise nothing about this node's disk; all others wait below (trap 2).
+        // A leader's messages promise nothing about this node's disk; all others wait below (raft-rs pitfall 2).
         self.send(ready.take_messages(), effects);
-        // Never beyond what is durable locally: even a leader applies only after its own sync (trap 5).
+        // Never beyond what is durable locally: even a leader applies only after its own sync (raft-rs pitfall 5).
         let committed = ready.take_committed_entries();
         let from_raft = |entry| from_raft_entry(self.shard, entry);
         let entries: Vec<LogEntry> = ready.take_entries().into_iter().map(from_raft).collect();
@@ -376,7 +376,8 @@ impl RaftReplica {
             assert!(committed.is_empty() && !has_entries, "a snapshot is persisted alone (I3)");
             self.install(number, self.raw.store().hard_state, effects);
         } else if must_sync {
-            // A new commit index alone is not worth a write: it goes with the next entries, term or vote (trap 27).
+            // A new commit index alone is not worth a write: it is persisted with the next entries, term or vote
+            // (raft-rs pitfall 27).
             let is_dirty = std::mem::take(&mut self.is_hard_state_dirty);
             let hard_state = is_dirty.then_some(self.raw.store().hard_state);
             // Both in one effect, and so in one batch (I7).
@@ -391,7 +392,7 @@ impl RaftReplica {
                 must_sync,
             });
         }
-        // The synchronous advance function panics if it produces leader messages (trap 4).
+        // The synchronous advance function panics if it produces leader messages (raft-rs pitfall 4).
         self.raw.advance_append_async(ready);
         self.submit_to_apply(committed, effects);
         if must_sync || !self.unpersisted.is_empty() {

@@ -17,7 +17,7 @@ use crate::rows::{
 };
 use crate::view::{Family, StateView};
 
-/// How far below a height the search for its anchor starts, in blocks: the default flush interval.
+/// How far below a height the search for the nearest tree flush starts, in blocks: the default flush interval.
 const FIRST_STEP: u64 = 256;
 
 /// The canonical bytes of a stored header.
@@ -174,7 +174,7 @@ pub(crate) struct Anchors<'a> {
 }
 
 impl Anchors<'_> {
-    /// The first anchor at or above a height.
+    /// The first flushed tree root at or above a height.
     pub(crate) fn at_or_above(&self, height: u64) -> Result<Option<TreeAnchor>, ReadFault> {
         let (from, end) = tree_anchor_range(self.vault, height);
         let mut found = None;
@@ -186,8 +186,8 @@ impl Anchors<'_> {
         Ok(found.transpose()?.or_else(|| (newest.height >= height).then(|| newest.clone())))
     }
 
-    /// The last anchor at or below a height. The lowest is that of the empty tree: the genesis state is a single key,
-    /// and the bodies contain all later changes.
+    /// The last flushed tree root at or below a height. The lowest is that of the empty tree: the genesis state is a
+    /// single key, and the bodies contain all later changes.
     pub(crate) fn at_or_below(&self, height: u64) -> Result<TreeAnchor, ReadFault> {
         if self.row.tree_anchor.height <= height {
             return Ok(self.row.tree_anchor.clone());

@@ -116,7 +116,7 @@ impl StateReader {
         }
     }
 
-    /// True if the shard has adopted the vault but the local row is that of an earlier owner. Reports this as
+    /// True if the shard has adopted the vault but the local row has a stale owner epoch. Reports this as
     /// corruption.
     fn is_of_earlier_owner(&self, shard: ShardId, vault: VaultRef) -> bool {
         let view = self.view();

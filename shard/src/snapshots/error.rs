@@ -60,7 +60,9 @@ pub enum SnapshotError {
     #[error("replica {replica} is not a member of shard {shard} at index {index}")]
     NotAMember { shard: ShardId, replica: ReplicaId, index: u64 },
     /// The replica's state was replaced by an older one, and it has not reapplied the vault's release yet.
-    #[error("cannot snapshot shard {shard} yet: vault {vault} has a later owner on this node")]
+    #[error(
+        "cannot snapshot shard {shard} yet: vault {vault} has a higher owner epoch on this node"
+    )]
     LaterOwner { shard: ShardId, vault: VaultRef },
     #[error("failed to snapshot shard {shard}: {detail}")]
     Corrupt { shard: ShardId, detail: String },
@@ -116,7 +118,7 @@ pub enum VerifyError {
     RowCount { file: u32, found: u64, expected: u64 },
     #[error("the shard row does not match the manifest")]
     ShardRow,
-    #[error("member {0} is not in the table of replicas")]
+    #[error("member {0} is missing from the replica table")]
     Member(u64),
     #[error("column family {} has rows outside the shard's vaults", family.name())]
     ForeignRows { family: Family },
@@ -127,7 +129,7 @@ pub enum VerifyError {
     Row { vault: VaultRef, source: DecodeError },
     #[error("vault {0} is purged, but its vault row still refers to data")]
     NotPurged(VaultRef),
-    /// A vault's rows contradict each other.
+    /// A vault's rows are mutually inconsistent.
     #[error("vault {vault}, block {}: {}", issue.height, issue.detail)]
     Vault { vault: VaultRef, issue: Issue },
 }

@@ -147,7 +147,7 @@ struct Plan {
 
 impl Plan {
     /// The vaults whose local rows are deleted.
-    fn replaced(&self) -> Vec<VaultRef> {
+    fn replaced_vaults(&self) -> Vec<VaultRef> {
         self.taken.iter().chain(&self.dropped).copied().collect()
     }
 }
@@ -274,7 +274,7 @@ impl<'a> Install<'a> {
 
     /// Returns false, and writes nothing, if a vault's owner has changed since planning.
     fn try_mark(&self) -> Result<bool, SnapshotError> {
-        let replaced = self.plan.replaced();
+        let replaced = self.plan.replaced_vaults();
         let mut batch = self.store.batch(64 * replaced.len());
         let key = Marker::key(self.manifest.shard);
         batch.put(Family::Meta, &key, &self.marker.encode());
@@ -352,7 +352,7 @@ impl<'a> Install<'a> {
 
     fn delete_old(&self, family: Family) -> Result<(), SnapshotError> {
         let mut batch = self.store.batch(0);
-        self.plan.replaced().into_iter().for_each(|vault| batch.erase(family, vault));
+        self.plan.replaced_vaults().into_iter().for_each(|vault| batch.erase(family, vault));
         Ok(batch.write_unlogged()?)
     }
 
@@ -421,7 +421,7 @@ impl<'a> Install<'a> {
         &self,
         change: impl FnOnce() -> Result<T, SnapshotError>,
     ) -> Result<T, SnapshotError> {
-        with_applier_locked(self.applier, self.manifest.shard, &self.plan.replaced(), change)
+        with_applier_locked(self.applier, self.manifest.shard, &self.plan.replaced_vaults(), change)
     }
 
     /// Visits the snapshot's records of one column family in order, and verifies each file's digest at its end.

@@ -199,7 +199,7 @@ impl SnapshotStore {
     }
 
     /// Drops every snapshot of a shard whose local replica has stopped; the caller removes the returned directories.
-    pub(super) fn forget(&self, shard: ShardId) -> Vec<PathBuf> {
+    pub(super) fn remove_shard(&self, shard: ShardId) -> Vec<PathBuf> {
         let mut tables = self.tables.lock();
         let outgoing = tables.outgoing.extract_if(|_, one| one.shard == shard);
         let mut paths: Vec<PathBuf> = outgoing.map(|(id, _)| self.outgoing_directory(id)).collect();

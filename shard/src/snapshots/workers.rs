@@ -274,7 +274,7 @@ fn create(parts: &WorkerParts, wanted: &CreateSnapshot, stop: &AtomicBool) {
         Err(SnapshotError::Stopped) => return,
         Err(error) => {
             parts.metrics.snapshots_failed.fetch_add(1, Ordering::Relaxed);
-            warn!(shard = shard.0, to = to.0, %error, "could not cut snapshot");
+            warn!(shard = shard.0, to = to.0, %error, "failed to create snapshot");
             if error.is_corruption() {
                 // Another replica can create it, and repair this one.
                 parts.corruptions.unreadable(shard, &error.to_string());
@@ -371,8 +371,8 @@ fn destroy(parts: &WorkerParts, ended: StoppedReplica, stop: &AtomicBool) {
     if !destruction.is_due(parts.node) {
         return;
     }
-    parts.snapshots.forget(ended.shard).iter().for_each(|path| remove(path));
-    parts.corruptions.forget(ended.shard);
+    parts.snapshots.remove_shard(ended.shard).iter().for_each(|path| remove(path));
+    parts.corruptions.remove_shard(ended.shard);
     let (shard, replica_id) = (ended.shard.0, ended.replica_id.0);
     match destruction.run(stop) {
         Ok(Some(vaults)) => {
@@ -392,9 +392,9 @@ fn recover(parts: &WorkerParts, recovery: QuorumRecovery) {
         (recovery.shard, RecoveringReplica { store, node: *node, applier, recovery });
     match replica.run() {
         Ok(true) => {
-            parts.snapshots.forget(shard).iter().for_each(|path| remove(path));
+            parts.snapshots.remove_shard(shard).iter().for_each(|path| remove(path));
             // No peer is left to repair it. It continues without the corrupt data, which the next read detects again.
-            parts.corruptions.forget(shard);
+            parts.corruptions.remove_shard(shard);
             warn!(shard = shard.0, "shard lost its quorum; local replica is now the sole voter");
         }
         Ok(false) => {}

@@ -62,7 +62,7 @@ impl Reserve {
     }
 
     /// True while the running node's half is allocated.
-    pub fn is_held(&self) -> bool {
+    pub fn is_allocated(&self) -> bool {
         self.running.exists()
     }
 
@@ -122,17 +122,17 @@ mod tests {
     fn reserve_allocates_and_releases_space() {
         let folder = tempfile::tempdir().unwrap();
         let reserve = Reserve::new(folder.path(), Some(1 << 20), u64::MAX);
-        assert!(!reserve.is_held() && !reserve.release().unwrap());
+        assert!(!reserve.is_allocated() && !reserve.release().unwrap());
         reserve.take().unwrap();
         reserve.take().unwrap();
-        assert!(reserve.is_held() && reserve.is_complete());
+        assert!(reserve.is_allocated() && reserve.is_complete());
         let length = |name| std::fs::metadata(folder.path().join(name)).unwrap().len();
         assert_eq!(length(RESERVE_FILE) + length(START_RESERVE_FILE), 1 << 20);
-        assert!(reserve.release().unwrap() && !reserve.is_held());
+        assert!(reserve.release().unwrap() && !reserve.is_allocated());
         assert_eq!(length(START_RESERVE_FILE), 1 << 19, "the next start has its half");
         reserve.take().unwrap();
         assert!(reserve.is_complete() && reserve.release_for_start().unwrap());
-        assert!(!reserve.is_held() && !reserve.release_for_start().unwrap());
+        assert!(!reserve.is_allocated() && !reserve.release_for_start().unwrap());
         let too_large = Reserve::new(folder.path(), Some(1 << 60), u64::MAX);
         too_large.take().unwrap_err();
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0, "nothing is left over");

@@ -82,7 +82,7 @@ fn row(store: &Store) -> VaultRow {
     row_of(store, vault_of(SHARD))
 }
 
-/// A command for an adopted vault would stop the shard if the vault's row is that of an earlier owner.
+/// A command for an adopted vault would stop the shard if the vault's row has a stale owner epoch.
 fn check_lost_adoption(all: &RunningCluster) {
     let (store, reader) = (all.store(SURVIVOR), all.reader(SURVIVOR));
     let (shard, vault) = (ShardId(SHARD), vault_of(SHARD));

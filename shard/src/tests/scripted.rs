@@ -51,7 +51,7 @@ pub(super) struct ScriptedCluster {
 }
 
 impl ScriptedCluster {
-    /// Starts nodes on the directories `1`, `2` and `3` below `root`, new or not.
+    /// Starts nodes on the directories `1`, `2` and `3` below `root`, reusing any existing data.
     pub(super) fn start(root: TempDir) -> ScriptedCluster {
         let all = ScriptedCluster::start_hibernated(root);
         for (node, place) in all.nodes.iter().zip(NODES) {

@@ -84,7 +84,7 @@ impl Api {
         &self,
         request: Request<v1::GetNodeInfoRequest>,
     ) -> Result<Response<v1::GetNodeInfoResponse>, Failure> {
-        Deadline::of(request.metadata())?;
+        Deadline::from_metadata(request.metadata())?;
         let Some(context) = self.slot.peek() else {
             let address = self.peers.local().address.clone();
             return Ok(Response::new(v1::GetNodeInfoResponse { address, ..Default::default() }));

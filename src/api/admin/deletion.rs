@@ -21,7 +21,7 @@ use crate::error::Failure;
 use crate::routing::{Call, Owner};
 
 /// Timeout for the vault's shard to apply the deletion, which usually takes a few milliseconds.
-const SHARD_WAIT_MAX: Duration = Duration::from_secs(5);
+const SHARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Deletion is idempotent, so an attempt with an unknown outcome can simply be retried.
 const NOT_CONFIRMED: &str = "the deletion is not confirmed";
 
@@ -84,7 +84,7 @@ async fn delete_locally(
 async fn wait_for_shard(call: &Call, vault: VaultRef) -> Result<(), Failure> {
     let cache = &call.context.directory;
     // If the request was forwarded, the response must reach the forwarding node in time.
-    let time = (call.deadline.check()? * 3 / 4).min(SHARD_WAIT_MAX);
+    let time = (call.deadline.check()? * 3 / 4).min(SHARD_TIMEOUT);
     let is_ended = || {
         matches!(cache.copy.vault(vault), VaultLookup::Known(entity)
             if entity.state == VaultState::Deleted)

@@ -78,7 +78,8 @@ impl Health for Api {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let permit = self.acquire_watch_permit(Some(ClientAddress::of(request.extensions())))?;
+        let permit =
+            self.acquire_watch_permit(Some(ClientAddress::from_extensions(request.extensions())))?;
         let service = request.into_inner().service;
         let api = self.clone();
         let (sender, receiver) = mpsc::channel(1);

@@ -38,7 +38,7 @@ struct Leader {
 
 impl Leader {
     /// The leader according to this node's replica; unknown if it has none.
-    fn of(context: &NodeContext, shard: ShardId) -> Leader {
+    fn for_shard(context: &NodeContext, shard: ShardId) -> Leader {
         let known = context.shards.leader(shard);
         known.map_or_else(Leader::default, |(_, term, node)| Leader { term, node })
     }
@@ -59,7 +59,7 @@ impl Leader {
     }
 
     /// Builds the response to `ResolveRegionLeader`. Errors if no leader is known.
-    fn resolved(
+    fn leader_response(
         self,
         call: &Call,
         scheme: Scheme,
@@ -81,7 +81,7 @@ enum Scheme {
 }
 
 impl Scheme {
-    fn of(extensions: &Extensions) -> Scheme {
+    fn from_extensions(extensions: &Extensions) -> Scheme {
         match extensions.get::<Arc<Caller>>() {
             Some(caller) if caller.is_tls() => Scheme::Https,
             _ => Scheme::Http,
@@ -109,10 +109,11 @@ impl Api {
         &self,
         request: Request<v1::ResolveRegionLeaderRequest>,
     ) -> Result<Response<v1::ResolveRegionLeaderResponse>, Failure> {
-        let scheme = Scheme::of(request.extensions());
+        let scheme = Scheme::from_extensions(request.extensions());
         let (call, message) = Call::begin(&self.slot, request)?;
         region(&message.region)?;
-        let resolve = || Leader::of(&call.context, ShardId::SYSTEM).resolved(&call, scheme);
+        let resolve =
+            || Leader::for_shard(&call.context, ShardId::SYSTEM).leader_response(&call, scheme);
         match resolve() {
             Ok(reply) => Ok(call.respond(ShardId::SYSTEM, reply)),
             // This node has no replica of `_system` or no contact with its leader, so route the request to the leader.
@@ -138,7 +139,7 @@ impl Api {
         let vault = ids::optional_vault_ref(message.namespace_id, message.vault_id)?;
         let vault = vault.unwrap_or(VaultRef::SYSTEM);
         let permit = self.watch_permit(&call, &extensions)?;
-        let scheme = Scheme::of(&extensions);
+        let scheme = Scheme::from_extensions(&extensions);
         let owner = match open_watch(method::WATCH_LEADER, &call, vault, message).await? {
             WatchSource::Remote(responses) => {
                 let with_scheme =
@@ -173,7 +174,7 @@ impl Api {
             if row.owner != owner.shard {
                 return Err(Failure::WrongShard { owner_epoch: Some(row.owner_epoch) });
             }
-            let leader = Leader::of(&call.context, owner.shard);
+            let leader = Leader::for_shard(&call.context, owner.shard);
             if sent.is_replaced_by(leader) && (contact.is_fresh() || leader.node.is_none()) {
                 let report = responses.count(Ok(leader.report(call, scheme)));
                 if !in_time(responses.send(report), 0).await? {
@@ -198,7 +199,7 @@ mod tests {
 
     #[test]
     fn leader_url_has_scheme_of_client_connection() {
-        assert_eq!(Scheme::of(&Extensions::new()).url("a:1"), "http://a:1");
+        assert_eq!(Scheme::from_extensions(&Extensions::new()).url("a:1"), "http://a:1");
         assert_eq!(Scheme::Https.url("[::1]:1"), "https://[::1]:1");
         assert_eq!(Scheme::Https.url("http://a:1"), "https://a:1", "forwarded in plaintext");
         assert_eq!(Scheme::Https.url(""), "", "no leader");

@@ -17,13 +17,15 @@ pub(crate) async fn change_directory(
 ) -> Result<SystemResult, Failure> {
     let body = command.encode().map_err(|error| Failure::field("request", error.to_string()))?;
     match call.propose(owner, CommandKind::System, &body).await? {
-        CommandResult::System(SystemResult::Rejected(rejection)) => Err(rejected(rejection)),
+        CommandResult::System(SystemResult::Rejected(rejection)) => {
+            Err(rejection_to_failure(rejection))
+        }
         CommandResult::System(result) => Ok(result),
         _ => Err(Failure::Internal("unexpected result type for a metadata command")),
     }
 }
 
-fn rejected(rejection: SystemRejection) -> Failure {
+fn rejection_to_failure(rejection: SystemRejection) -> Failure {
     match rejection {
         SystemRejection::NamespaceNameTaken { .. } | SystemRejection::NamespaceIdTaken { .. } => {
             Failure::NamespaceExists(rejection.to_string())
@@ -60,15 +62,15 @@ mod tests {
     #[test]
     fn metadata_rejections_map_to_matching_failures() {
         let namespace = NamespaceId(4);
-        let taken = rejected(SystemRejection::NamespaceNameTaken { namespace });
+        let taken = rejection_to_failure(SystemRejection::NamespaceNameTaken { namespace });
         assert!(matches!(taken, Failure::NamespaceExists(_)));
         let reason = SystemRejection::NamespaceNameTaken { namespace };
         assert_eq!(taken.to_string(), format!("namespace conflict: {reason}"));
-        let unknown = rejected(SystemRejection::UnknownNamespace { namespace });
+        let unknown = rejection_to_failure(SystemRejection::UnknownNamespace { namespace });
         assert!(matches!(unknown, Failure::UnknownNamespace));
-        let early = rejected(SystemRejection::NotBootstrapped);
+        let early = rejection_to_failure(SystemRejection::NotBootstrapped);
         assert!(matches!(early, Failure::NotReady { .. }));
-        let shard = rejected(SystemRejection::UnknownShard { shard: ShardId(9) });
+        let shard = rejection_to_failure(SystemRejection::UnknownShard { shard: ShardId(9) });
         assert!(matches!(shard, Failure::Field { .. }));
         let node = NodeId(9);
         for (rejection, expected) in [
@@ -76,7 +78,7 @@ mod tests {
             (SystemRejection::UnknownNode { node }, PlanBlocker::UnknownNode { node }),
             (SystemRejection::NodeRemoved { node }, PlanBlocker::NodeRemoved { node }),
         ] {
-            let found = rejected(rejection);
+            let found = rejection_to_failure(rejection);
             assert!(
                 matches!(&found, Failure::ChangeRejected(one) if *one == expected),
                 "{found:?}"

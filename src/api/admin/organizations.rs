@@ -43,7 +43,7 @@ methods! {
             let id = organization(message.slug)?;
             Ok(v1::GetNamespaceRequest { lookup: Some(Lookup::NamespaceId(id.into())) })
         };
-        let response = self.get_namespace(translated(request, older)?).await?;
+        let response = self.get_namespace(translate_request(request, older)?).await?;
         Ok(response.map(v1::GetOrganizationResponse::from))
     }
 
@@ -55,7 +55,7 @@ methods! {
             let v1::ListOrganizationsRequest { page_token, page_size, .. } = message;
             Ok(v1::ListNamespacesRequest { page_token, page_size, include_deleted: false })
         };
-        let response = self.list_namespaces(translated(request, older)?).await?;
+        let response = self.list_namespaces(translate_request(request, older)?).await?;
         Ok(response.map(|page| {
             let organizations = page.namespaces.into_iter().map(v1::GetOrganizationResponse::from);
             let next_page_token = page.next_page_token;
@@ -74,7 +74,7 @@ methods! {
             let id = organization(message.slug)?;
             Ok(v1::DeleteNamespaceRequest { namespace_id: Some(id.into()) })
         };
-        let response = self.delete_namespace(translated(request, older)?).await?;
+        let response = self.delete_namespace(translate_request(request, older)?).await?;
         let kept = self.slot.get()?.config.deleted_retention;
         let retention_days = retention_days(kept);
         Ok(response.map(|deleted| v1::DeleteOrganizationResponse {
@@ -120,7 +120,7 @@ impl Api {
 }
 
 /// Translates a request into its older message type, keeping its deadline, client and forwarding state.
-fn translated<Q, O>(
+fn translate_request<Q, O>(
     request: Request<Q>,
     older: impl FnOnce(Q) -> Result<O, Failure>,
 ) -> Result<Request<O>, Failure> {
@@ -195,7 +195,7 @@ methods! {
         request: Request<v1::ListVaultPagesRequest>,
     ) -> Result<Response<v1::ListVaultPagesResponse>, Status> {
         let older = |pages| Ok(v1::ListVaultsRequest::from(pages));
-        let page = self.list_vaults(translated(request, older)?).await?;
+        let page = self.list_vaults(translate_request(request, older)?).await?;
         Ok(page.map(v1::ListVaultPagesResponse::from))
     }
 }
@@ -255,7 +255,7 @@ mod tests {
         let mut request = Request::new(7);
         request.metadata_mut().insert("traceparent", "a".parse().unwrap());
         request.extensions_mut().insert("client");
-        let older = translated(request, |number| Ok(number.to_string())).unwrap();
+        let older = translate_request(request, |number| Ok(number.to_string())).unwrap();
         assert_eq!(older.metadata().get("traceparent").unwrap(), "a");
         assert_eq!(older.extensions().get::<&str>(), Some(&"client"));
         assert_eq!(older.into_inner(), "7");

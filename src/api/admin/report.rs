@@ -45,9 +45,9 @@ impl Api {
         request: Request<v1::GetStatusRequest>,
     ) -> Result<Response<v1::GetStatusResponse>, Failure> {
         let (metadata, _, message) = request.into_parts();
-        Deadline::of(&metadata)?;
+        Deadline::from_metadata(&metadata)?;
         // Shards get half of the page, because the response also lists all nodes.
-        let page_bytes = ResponseLimit::of(&metadata)?.page_bytes() / 2;
+        let page_bytes = ResponseLimit::from_metadata(&metadata)?.page_bytes() / 2;
         let items_max = reads::page_items("page_size", message.page_size.unwrap_or(0))?;
         let node = Some(self.node_summary());
         let Some(context) = self.slot.peek() else {

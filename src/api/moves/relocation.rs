@@ -12,7 +12,7 @@ use ledger_meta::controllers::relocation::{self, RelocationStage, rehearse_reloc
 use ledger_proto::v1;
 use ledger_types::{NodeId, OwnerEpoch, ShardId, VaultRef};
 
-use super::{Located, Wanted, change, close, move_response, rejected};
+use super::{MoveCandidates, MoveRequest, change, close, move_response, rejected};
 use crate::api::operator::cluster_state::check_hosts;
 use crate::error::Failure;
 use crate::routing::Call;
@@ -31,7 +31,7 @@ fn nodes_of(call: &Call, shard: ShardId) -> Option<BTreeSet<NodeId>> {
 /// Starts moving vaults to a shard on other nodes. A dry run only returns the steps.
 pub(super) async fn begin(
     call: &Call,
-    wanted: &Wanted,
+    wanted: &MoveRequest,
     source: ShardId,
     vaults: Vec<VaultRef>,
     first_epoch: OwnerEpoch,
@@ -66,8 +66,8 @@ pub(super) async fn begin(
 /// request names their current shard. Returns `None` for any other request.
 pub(super) async fn follow(
     call: &Call,
-    wanted: &Wanted,
-    located: &Located,
+    wanted: &MoveRequest,
+    located: &MoveCandidates,
 ) -> Result<Option<v1::MoveVaultsResponse>, Failure> {
     let control = &call.context.control;
     let known = relocation::find(control.view(), &wanted.vaults);

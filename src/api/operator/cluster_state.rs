@@ -87,7 +87,7 @@ fn rounded_up(time: Duration) -> u64 {
     time.as_secs().saturating_add((time.subsec_nanos() > 0).into())
 }
 
-/// What this node's controllers are waiting for, each with the time until its next attempt.
+/// Conditions that block this node's controllers, each with the time until its next attempt.
 fn controller_waits(context: &NodeContext) -> impl Iterator<Item = v1::PlacementWait> {
     let waiting = context.control.waiting().into_iter();
     let reported = waiting.filter(|wait| wait.elapsed >= REPORTED_WAIT_MIN);
@@ -171,7 +171,7 @@ fn wire_vault(vault: VaultRef) -> v1::VaultName {
 /// Returns this node's view of the cluster. The node must lead `_system`.
 pub(super) async fn snapshot(call: &Call) -> Result<Arc<ClusterSnapshot>, Failure> {
     let snapshot = call.context.control.execute(placement::snapshot).await;
-    let behind = || Failure::not_ready("this node has only just become the leader of _system");
+    let behind = || Failure::not_ready("this node was elected leader of _system too recently");
     snapshot.ok_or_else(behind)
 }
 

@@ -30,7 +30,7 @@ const SIGNED_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How long a checkpoint waits for the local replica to have the entries that it covers.
 const COVERED_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Timeout for a verified read of `_system`.
-const PROOF_TIME_MAX: Duration = Duration::from_secs(5);
+const PROOF_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a file of a log is not served.
 #[derive(Debug, Error)]
@@ -213,8 +213,8 @@ impl Api {
             let trust = Trust { bundle, voters: &system, times: TimeRule::Any, memory: None };
             let request = ReadRequest { origin: &origin, at, keys: &keys };
             let proved = read.verify(&request, &trust, None);
-            let values = proved.map_err(|error| unproved(&error))?.values;
-            let next = search.accept(&values).map_err(|error| unproved(&error))?;
+            let values = proved.map_err(|error| verification_failure(&error))?.values;
+            let next = search.accept(&values).map_err(|error| verification_failure(&error))?;
             search = next.ok_or(Failure::UnknownVault(vault))?;
             steps.push(Step { vault: VaultRef::SYSTEM, keys, read });
         }
@@ -227,7 +227,7 @@ impl Api {
             keys: keys.iter().filter_map(wire_verified_key).collect(),
             ..v1::VerifiedGetRequest::default()
         });
-        request.set_timeout(PROOF_TIME_MAX);
+        request.set_timeout(PROOF_TIMEOUT);
         let response = Box::pin(self.verified_get(request)).await?.into_inner();
         let malformed = |_| Failure::Internal("failed to decode this cluster's proof");
         VerifiedRead::decode(&response.package).map_err(malformed)
@@ -239,7 +239,7 @@ fn no_bundle() -> Failure {
 }
 
 /// The voters of `_system` may have just changed, in which case the next bundle will list them.
-fn unproved(error: &dyn std::fmt::Display) -> Failure {
+fn verification_failure(error: &dyn std::fmt::Display) -> Failure {
     Failure::not_ready(format!(
         "failed to verify the voters against the local trust bundle: {error}"
     ))

@@ -26,7 +26,7 @@ pub(crate) struct ProvedState {
     pub(crate) signed: Arc<SignedCheckpoint>,
 }
 
-/// Which signed checkpoint of the tip a request accepts.
+/// A request's requirements for the signed checkpoint of the tip.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Signature {
     /// A cached checkpoint is acceptable.

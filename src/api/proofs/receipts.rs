@@ -27,7 +27,7 @@ struct ReceiptQuery {
 }
 
 impl ReceiptQuery {
-    fn of(message: &v1::GetReceiptRequest) -> Result<ReceiptQuery, Failure> {
+    fn from_request(message: &v1::GetReceiptRequest) -> Result<ReceiptQuery, Failure> {
         let vault = ids::vault_ref(message.namespace_id, message.vault_id)?;
         let height = message.block_height;
         if height == 0 {
@@ -62,7 +62,7 @@ impl Api {
         request: Request<v1::GetReceiptRequest>,
     ) -> Result<Response<v1::GetReceiptResponse>, Failure> {
         let (call, message) = Call::begin(&self.slot, request)?;
-        let requested = ReceiptQuery::of(&message)?;
+        let requested = ReceiptQuery::from_request(&message)?;
         let local = |owner| self.receipt_locally(&call, owner, requested);
         call.serve(method::GET_RECEIPT, requested.vault, message, local).await
     }

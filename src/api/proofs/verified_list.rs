@@ -33,7 +33,7 @@ struct VerifiedListQuery {
 }
 
 impl VerifiedListQuery {
-    fn of(message: &v1::VerifiedListRequest) -> Result<VerifiedListQuery, Failure> {
+    fn from_request(message: &v1::VerifiedListRequest) -> Result<VerifiedListQuery, Failure> {
         check_heights(message.at_height, message.min_height)?;
         let list: ListSelector = lists::list_of(message.list.clone())?;
         Ok(VerifiedListQuery {
@@ -71,7 +71,7 @@ impl Api {
         request: Request<v1::VerifiedListRequest>,
     ) -> Result<Response<v1::VerifiedListResponse>, Failure> {
         let (call, message) = Call::begin(&self.slot, request)?;
-        let requested = VerifiedListQuery::of(&message)?;
+        let requested = VerifiedListQuery::from_request(&message)?;
         let Some(cursor) = self.cursor(&call, &requested.query(), &message.page_token)? else {
             let local = |owner| self.first_page(&call, owner, &requested);
             return call.serve(method::VERIFIED_LIST, requested.vault, message, local).await;
@@ -190,7 +190,7 @@ mod tests {
             ..v1::VerifiedListRequest::default()
         };
         change(&mut request);
-        VerifiedListQuery::of(&request)
+        VerifiedListQuery::from_request(&request)
     }
 
     #[test]

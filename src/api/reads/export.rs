@@ -39,7 +39,7 @@ struct ExportSelection {
 }
 
 impl ExportSelection {
-    fn of(message: &v1::ExportBulkRequest) -> Result<ExportSelection, Failure> {
+    fn from_request(message: &v1::ExportBulkRequest) -> Result<ExportSelection, Failure> {
         let vault = ids::vault_ref(message.namespace_id, message.vault_id)?;
         let entities = !message.skip_entities;
         let relationships = !message.skip_relationships;
@@ -71,7 +71,7 @@ struct Position {
 }
 
 impl Position {
-    fn of(cursor: PageCursor) -> Result<Position, Failure> {
+    fn from_cursor(cursor: PageCursor) -> Result<Position, Failure> {
         let PageCursor { height, time_seconds, after } = cursor;
         let (kind, key) = after.split_first().ok_or(Failure::PageToken)?;
         let key = (!key.is_empty()).then(|| key.to_vec());
@@ -101,11 +101,12 @@ impl Api {
     ) -> Result<Response<ExportChunks>, Failure> {
         let (metadata, extensions, message) = request.into_parts();
         let call = Call::begin_with(&self.slot, metadata, &extensions, &message)?;
-        let wanted = ExportSelection::of(&message)?;
+        let wanted = ExportSelection::from_request(&message)?;
         let cursor = self.cursor(&call, &wanted.query(), &message.cursor)?;
-        let position = cursor.map(Position::of).transpose()?;
+        let position = cursor.map(Position::from_cursor).transpose()?;
         let freshness = freshness(&message, position.as_ref())?;
-        let permit = self.data_stream(DataStream::Bulk, &call, ClientAddress::of(&extensions))?;
+        let permit =
+            self.data_stream(DataStream::Bulk, &call, ClientAddress::from_extensions(&extensions))?;
         match call.read_destination(wanted.vault, freshness, 0).await? {
             ReadDestination::Remote(remote) => {
                 let responses = call
@@ -167,7 +168,7 @@ struct Export {
 impl Export {
     /// Sends chunks until the end, or until the client disconnects or the height is no longer available.
     async fn run(mut self, chunks: ResponseSender<v1::ExportBulkResponse>) {
-        while chunks.has_room().await {
+        while chunks.has_capacity().await {
             let began = Instant::now();
             let chunk = match self.api.slot.stage() {
                 stage if stage >= Stage::Draining => Err(Failure::Draining),
@@ -235,11 +236,11 @@ mod tests {
             ContentCursor::Relationships(Some(b"\x02r".to_vec())),
         ] {
             let position = Position { height: 7, time_s: 9, next };
-            assert_eq!(Position::of(position.cursor()).unwrap(), position);
+            assert_eq!(Position::from_cursor(position.cursor()).unwrap(), position);
         }
         let cursor = |after: &[u8]| PageCursor { height: 1, time_seconds: 1, after: after.into() };
-        assert!(matches!(Position::of(cursor(b"")), Err(Failure::PageToken)));
-        assert!(matches!(Position::of(cursor(b"\x09k")), Err(Failure::PageToken)));
+        assert!(matches!(Position::from_cursor(cursor(b"")), Err(Failure::PageToken)));
+        assert!(matches!(Position::from_cursor(cursor(b"\x09k")), Err(Failure::PageToken)));
     }
 
     #[test]
@@ -262,6 +263,6 @@ mod tests {
             skip_relationships: true,
             ..v1::ExportBulkRequest::default()
         };
-        assert!(matches!(ExportSelection::of(&message), Err(Failure::Field { .. })));
+        assert!(matches!(ExportSelection::from_request(&message), Err(Failure::Field { .. })));
     }
 }

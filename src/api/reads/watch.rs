@@ -108,7 +108,7 @@ impl Api {
         self.serve_watch(method::WATCH_BLOCKS, request, validate).await
     }
 
-    /// Reports every block of a vault from a height on.
+    /// Reports every block of a vault, starting at a given height.
     pub(crate) async fn serve_watch<Q: BoundedMessage + ScopedRequest + Clone, T: WatchContent>(
         &self,
         method: Method<Q, T::Response>,
@@ -141,7 +141,9 @@ impl Api {
         call: &Call,
         extensions: &Extensions,
     ) -> Result<StreamPermit, Failure> {
-        self.acquire_watch_permit(call.forwarder.is_none().then(|| ClientAddress::of(extensions)))
+        self.acquire_watch_permit(
+            call.forwarder.is_none().then(|| ClientAddress::from_extensions(extensions)),
+        )
     }
 
     /// Streams blocks until the client disconnects or stops reading, quorum contact is lost, or the node drains.
@@ -163,7 +165,7 @@ impl Api {
             let tip = contact.check(|| watched_row(call, owner))?.height;
             while next <= tip {
                 // Backpressure: read nothing while the client's memory budget is used up by queued responses.
-                if !in_time(responses.has_room(), next).await? {
+                if !in_time(responses.has_capacity(), next).await? {
                     return Ok(());
                 }
                 let of_block = content.report(call, owner.vault, next, tip)?;

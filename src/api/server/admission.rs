@@ -36,7 +36,7 @@ pub(super) fn admit(
     api: &Api,
     metrics: &RequestMetrics,
     request: &mut http::Request<Body>,
-) -> Result<Admitted, Failure> {
+) -> Result<AdmissionPermits, Failure> {
     let caller = request.extensions().get::<Arc<Caller>>().cloned();
     let caller = caller.expect("every connection comes through the acceptor");
     let timeout = request.headers().get(GRPC_TIMEOUT);
@@ -66,7 +66,7 @@ pub(super) fn admit(
         Some(has) if has == value => Body::new(body.with_checksums()),
         _ => Body::new(body),
     };
-    Ok(Admitted { slot, stream })
+    Ok(AdmissionPermits { slot, stream })
 }
 
 /// Enforces the metadata size limit. It is lower than the transport's limit, whose error has no reason.
@@ -126,13 +126,13 @@ fn arrival_time(timeout: Option<Duration>) -> Duration {
 }
 
 /// The resources that an admitted request holds.
-pub(super) struct Admitted {
+pub(super) struct AdmissionPermits {
     pub(super) slot: RequestPermit,
     /// Permit and read timeout of a streaming response; `None` for a unary one.
     stream: Option<StreamLimits>,
 }
 
-impl Admitted {
+impl AdmissionPermits {
     /// Wraps a response so that its memory is accounted for until it is sent.
     pub(super) fn wrap_body(mut self, response: Body) -> Body {
         self.slot.set_message_bytes(0);

@@ -16,7 +16,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
 
-use super::admission::{Admitted, admit};
+use super::admission::{AdmissionPermits, admit};
 use super::services::{ResponseFuture, ServiceRouter, reject};
 use crate::api::service::Api;
 use crate::error::of_transport;
@@ -62,7 +62,7 @@ impl Service<http::Request<Body>> for Middleware {
 pub(super) struct MeasuredRequest {
     response: ResponseFuture,
     /// Resources held by the request; `None` if it was rejected before it reached a service.
-    admitted: Option<Admitted>,
+    admitted: Option<AdmissionPermits>,
     /// Memory used by the decoded request message, in bytes.
     message_bytes: u64,
     started: Instant,

@@ -55,7 +55,8 @@ impl Api {
         let (metadata, extensions, mut chunks) = request.into_parts();
         let call = Call::begin_stream(&self.slot, metadata, &extensions)?
             .until(Deadline::within(FIRST_MESSAGE_TIMEOUT));
-        let permit = self.data_stream(DataStream::Bulk, &call, ClientAddress::of(&extensions))?;
+        let permit =
+            self.data_stream(DataStream::Bulk, &call, ClientAddress::from_extensions(&extensions))?;
         let remaining = call.deadline.check()?;
         let first = tokio::time::timeout(remaining, chunks.message()).await;
         let first = first.map_err(|_| Failure::Deadline)?;
@@ -92,7 +93,7 @@ impl Api {
                     next: durable.checked_add(1).ok_or_else(sequence_exhausted)?,
                     height: 0,
                     in_flight: VecDeque::new(),
-                    window: Window::of(&extensions),
+                    window: Window::from_extensions(&extensions),
                     cooldown_until: Instant::now(),
                     is_broken: false,
                     responses,
@@ -158,7 +159,7 @@ impl Import {
         let mut received = Instant::now();
         while self.api.slot.stage() < Stage::Draining {
             let rest = self.cooldown_until.saturating_duration_since(Instant::now());
-            let (rests, has_room) = (!rest.is_zero(), self.has_room());
+            let (rests, has_capacity) = (!rest.is_zero(), self.has_capacity());
             let pause = if rests { rest.min(POLL_INTERVAL) } else { POLL_INTERVAL };
             if rests || !self.in_flight.is_empty() {
                 // The client need not send anything in the meantime.
@@ -173,7 +174,7 @@ impl Import {
                     self.report().await?;
                     continue;
                 }
-                message = chunks.message(), if has_room && !rests => message,
+                message = chunks.message(), if has_capacity && !rests => message,
                 // While reading is paused, this is the only way to detect a disconnected client.
                 () = self.responses.closed(), if rests => return Ok(()),
                 () = tokio::time::sleep(pause) => continue,
@@ -192,9 +193,9 @@ impl Import {
         Err(Failure::Draining)
     }
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         let operations: usize = self.in_flight.iter().map(|chunk| chunk.operations).sum();
-        self.window.has_room() && operations < IN_FLIGHT_OPERATIONS_MAX
+        self.window.has_capacity() && operations < IN_FLIGHT_OPERATIONS_MAX
     }
 
     /// Throttles the import to its namespace's rate limit instead of rejecting it: the next chunk is read once the
@@ -309,7 +310,7 @@ impl Import {
     }
 }
 
-/// Waits for the outcome of a chunk; `None` if it timed out or its shard is gone. Never returns without a chunk.
+/// Waits for the outcome of a chunk; `None` if it timed out or its shard has stopped. Never returns without a chunk.
 async fn next_outcome(chunk: Option<&mut InFlightChunk>) -> Option<ProposeOutcome> {
     let Some(chunk) = chunk else { return std::future::pending().await };
     match tokio::time::timeout(chunk.deadline.remaining(), &mut chunk.outcome).await {

@@ -51,8 +51,12 @@ impl Api {
     ) -> Result<Response<WriteResponses>, Failure> {
         let (metadata, extensions, inbound) = request.into_parts();
         let call = Call::begin_stream(&self.slot, metadata, &extensions)?;
-        let permit = self.data_stream(DataStream::Write, &call, ClientAddress::of(&extensions))?;
-        let window = Window::of(&extensions);
+        let permit = self.data_stream(
+            DataStream::Write,
+            &call,
+            ClientAddress::from_extensions(&extensions),
+        )?;
+        let window = Window::from_extensions(&extensions);
         Ok(Response::new(Box::pin(WriteStream::new(self.clone(), call, inbound, permit, window))))
     }
 }
@@ -319,7 +323,7 @@ impl WriteStream {
 
     /// Polls the client's stream if the window has space. Returns false if neither a message nor the end was ready.
     fn poll_client(&mut self, context: &mut Context<'_>) -> bool {
-        if !self.window.has_room() {
+        if !self.window.has_capacity() {
             return false;
         }
         let Some(inbound) = &mut self.inbound else { return false };

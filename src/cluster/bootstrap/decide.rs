@@ -30,7 +30,7 @@ pub struct PeerView {
     pub promise: Option<GenesisPromise>,
 }
 
-/// What a node without a cluster knows after a poll.
+/// Discovery state of an uninitialized node after polling its peers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BootstrapView {
     /// Identity of the local node.
@@ -74,7 +74,7 @@ pub enum Step {
     Disagreement(ClusterId, ClusterId),
 }
 
-/// What a node waits for.
+/// The condition that delays bootstrap.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "fields are named after what they hold")]
 pub enum WaitReason {

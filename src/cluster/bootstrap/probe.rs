@@ -88,7 +88,7 @@ impl Peers {
         let listed = self.addresses().await;
         self.query(listed.clone(), &mut responses).await;
         if responses.peers.is_empty() {
-            let mut remembered = self.remembered();
+            let mut remembered = self.stored_addresses();
             remembered.retain(|address| !listed.contains(address));
             self.query(remembered, &mut responses).await;
         }
@@ -157,7 +157,7 @@ impl Peers {
     }
 
     /// The member addresses that this node stored last; none before it first read the cluster metadata.
-    fn remembered(&self) -> Vec<String> {
+    fn stored_addresses(&self) -> Vec<String> {
         let remembered = self.state.remembered_addresses().unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to read stored peer addresses");
             Vec::new()

@@ -64,7 +64,7 @@ fn may_add(nodes: usize, since_last: Option<Duration>) -> Result<(), JoinRejecti
 
 impl MissingStores {
     /// Records a probe, and returns how long the store has been unresponsive.
-    fn probed(&mut self, store: StoreId, is_here: bool, term: u64, now: Instant) -> Duration {
+    fn record_probe(&mut self, store: StoreId, is_here: bool, term: u64, now: Instant) -> Duration {
         if is_here {
             self.0.remove(&store);
             return Duration::ZERO;
@@ -174,7 +174,7 @@ impl LocalMetadataService {
         };
         let term = self.source.shards.leader(ShardId::SYSTEM).map_or(0, |(_, term, _)| term);
         let is_here = replying == Some(old.store_id);
-        let missed = missing.probed(old.store_id, is_here, term, Instant::now());
+        let missed = missing.record_probe(old.store_id, is_here, term, Instant::now());
         let silent = self.peers.unresponsive_for(old.store_id).min(missed);
         may_replace(&joining.node.name, old.store_id, replying, silent)
     }
@@ -240,7 +240,9 @@ mod tests {
         let (store, start) = (StoreId([1; 16]), Instant::now());
         let mut missing = MissingStores::default();
         let mut probe = |seconds, is_here, term| {
-            missing.probed(store, is_here, term, start + Duration::from_secs(seconds)).as_secs()
+            missing
+                .record_probe(store, is_here, term, start + Duration::from_secs(seconds))
+                .as_secs()
         };
         assert_eq!([probe(0, false, 7), probe(4, false, 7), probe(8, false, 7)], [0, 4, 8]);
         assert_eq!([probe(9, true, 7), probe(10, false, 7), probe(12, false, 7)], [0, 0, 2]);

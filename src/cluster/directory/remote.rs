@@ -116,7 +116,7 @@ pub(super) async fn follow_remote(
                 warn!(
                     revision,
                     ?sender,
-                    "metadata revision is unknown to peers; distrusting its sender"
+                    "metadata revision is unknown to peers; marking its sender as untrusted"
                 );
                 cache.copy.retract();
                 distrusted.extend(sender.take());
@@ -259,7 +259,7 @@ async fn has_log(
     Ok(first.is_some_and(|first| log_epoch_of(&first.changes).unwrap_or(log_epoch) == log_epoch))
 }
 
-/// What to do with a revision that a peer sends.
+/// The action to take on a metadata revision received from a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
     Take,

@@ -17,7 +17,7 @@ use tokio_stream::Stream;
 use tracing::warn;
 
 use super::Connections;
-use super::connection::{Connection, Handshake, Opened, Socket};
+use super::connection::{AcceptedStream, Connection, Handshake, Socket};
 use crate::listener::certificates::{Certificates, identity_of};
 
 /// The first byte of a TLS connection. HTTP/2 begins with a letter.
@@ -117,16 +117,19 @@ impl Acceptor {
 }
 
 /// Peeks at the client's first byte to detect TLS, and completes the handshake if it is used.
-pub(super) async fn open(stream: TcpStream, certificates: Arc<Certificates>) -> io::Result<Opened> {
+pub(super) async fn open(
+    stream: TcpStream,
+    certificates: Arc<Certificates>,
+) -> io::Result<AcceptedStream> {
     let mut first = [0];
     let count = stream.peek(&mut first).await?;
     if (count, first[0]) != (1, TLS_HANDSHAKE) {
-        return Ok(Opened { stream: Box::new(stream), is_tls: false, identity: None });
+        return Ok(AcceptedStream { stream: Box::new(stream), is_tls: false, identity: None });
     }
     let stream = TlsAcceptor::from(certificates.config()).accept(stream).await?;
     let proved = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
     let identity = proved.and_then(identity_of);
-    Ok(Opened { stream: Box::new(stream), is_tls: true, identity })
+    Ok(AcceptedStream { stream: Box::new(stream), is_tls: true, identity })
 }
 
 /// True if the error concerns only this connection, not the next ones.

@@ -100,12 +100,12 @@ impl Caller {
 
     /// Reserves memory for this connection. `None` if the connection has used its share, or nothing is left.
     pub fn hold(self: &Arc<Self>, side: Side, bytes: u64) -> Option<HeldMemory> {
-        let mut held = self.hold_unchecked(side, 0);
+        let mut held = self.force_charge(side, 0);
         held.try_resize(bytes).then_some(held)
     }
 
     /// Charges memory that is already in use, regardless of the budget.
-    pub fn hold_unchecked(self: &Arc<Self>, side: Side, bytes: u64) -> HeldMemory {
+    pub fn force_charge(self: &Arc<Self>, side: Side, bytes: u64) -> HeldMemory {
         let mut held = HeldMemory { caller: self.clone(), side, bytes: 0 };
         held.resize(bytes);
         held
@@ -152,7 +152,7 @@ pub struct HeldMemory {
 impl HeldMemory {
     /// Charges additional, already allocated memory to the same connection.
     pub fn another(&self, bytes: u64) -> HeldMemory {
-        self.caller.hold_unchecked(self.side, bytes)
+        self.caller.force_charge(self.side, bytes)
     }
 
     /// Counts a rejection for lack of memory and returns the error.
@@ -166,7 +166,7 @@ impl HeldMemory {
     }
 
     /// True if the connection may hold more.
-    pub fn has_room(&self) -> bool {
+    pub fn has_capacity(&self) -> bool {
         self.fits(1)
     }
 

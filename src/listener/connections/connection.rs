@@ -21,10 +21,10 @@ use tonic::transport::server::Connected;
 use super::caller::{Caller, Side};
 use coalesce::WriteBuffer;
 
-/// What an HTTP/2 client sends first: its preface and the header of its settings frame.
+/// The first bytes from an HTTP/2 client: its preface and the header of its settings frame.
 const HTTP2_HANDSHAKE_BYTES: usize = 24 + 9;
 
-/// What a client must send before the handshake timeout.
+/// The bytes that a client must send before the handshake timeout.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Handshake {
     /// The HTTP/2 preface.
@@ -76,7 +76,7 @@ impl Connection {
             timeout_timer: Box::pin(tokio::time::sleep(time)),
         };
         let unsent = (handshake == Handshake::Http2)
-            .then(|| WriteBuffer::new(caller.hold_unchecked(Side::Client, 0)));
+            .then(|| WriteBuffer::new(caller.force_charge(Side::Client, 0)));
         Connection {
             socket,
             caller,
@@ -100,7 +100,7 @@ impl Connection {
         if let Socket::Opening(opening) = &mut self.socket {
             let opened = ready!(opening.as_mut().poll(context));
             self.socket = Socket::Failed;
-            let Opened { stream, is_tls, identity } = opened?;
+            let AcceptedStream { stream, is_tls, identity } = opened?;
             self.caller.is_tls.store(is_tls, Ordering::Relaxed);
             if let Some(identity) = identity {
                 self.caller.identify(identity);
@@ -240,7 +240,7 @@ pub(super) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
 
 /// A newly opened stream.
-pub(super) struct Opened {
+pub(super) struct AcceptedStream {
     pub(super) stream: Box<dyn ByteStream>,
     pub(super) is_tls: bool,
     /// The client's authenticated identity, if any.
@@ -250,7 +250,7 @@ pub(super) struct Opened {
 /// The stream of one connection.
 pub(super) enum Socket {
     /// The client has sent nothing yet, or not completed the TLS handshake.
-    Opening(Pin<Box<dyn Future<Output = io::Result<Opened>> + Send>>),
+    Opening(Pin<Box<dyn Future<Output = io::Result<AcceptedStream>> + Send>>),
     Open(Box<dyn ByteStream>),
     /// The handshake failed.
     Failed,

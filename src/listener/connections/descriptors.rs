@@ -24,7 +24,7 @@ pub struct Descriptors {
 
 impl Descriptors {
     /// Splits a file descriptor limit into budgets.
-    pub fn of(limit: usize) -> Descriptors {
+    pub fn from_limit(limit: usize) -> Descriptors {
         let store = (limit / 2).min(STORE_MAX);
         let http = (limit / 16).min(HTTP_MAX);
         let others = (limit / 8).min(OTHERS_MAX);
@@ -49,7 +49,7 @@ mod tests {
     #[test]
     fn store_keeps_its_share_at_any_limit() {
         let of = |limit| {
-            let Descriptors { store, grpc, http } = Descriptors::of(limit);
+            let Descriptors { store, grpc, http } = Descriptors::from_limit(limit);
             (store, grpc, http)
         };
         assert_eq!(of(1024), (512, 320, 64));

@@ -128,7 +128,8 @@ impl PeerState {
         }
     }
 
-    /// The key registered for the claimed node; `None` if the node is unknown. Errors if it has another store.
+    /// The key registered for the claimed node; `None` if the node is unknown. Fails if the node is registered with a
+    /// different store ID.
     fn registered_key(
         &self,
         identity: &PeerIdentity,

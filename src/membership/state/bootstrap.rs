@@ -43,7 +43,7 @@ impl PeerState {
         Ok(())
     }
 
-    /// Abandons a promise, if it is still the one held: its proposer is gone.
+    /// Abandons a bootstrap promise whose proposer has disappeared, unless a newer promise has replaced it.
     pub fn abandon(&self, promise: &GenesisPromise) -> Result<(), StateError> {
         self.put(ROW_ABANDONED, &promise.encode())?;
         self.inner.lock().abandoned = Some(promise.clone());

@@ -173,7 +173,7 @@ impl PeerState {
     /// Records an open stream of an admitted peer, until the returned value is dropped.
     pub(crate) fn open_stream(self: &Arc<PeerState>, peer: &AuthenticatedPeer) -> OpenStream {
         self.live.lock().open(peer.speaker());
-        self.arrived(peer.node());
+        self.notify_stream_opened(peer.node());
         OpenStream { state: self.clone(), speaker: peer.speaker() }
     }
 

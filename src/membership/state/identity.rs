@@ -6,7 +6,7 @@ use ledger_types::{ClusterId, NodeId, StoreId};
 
 use crate::membership::proof::Credentials;
 
-/// What a node knows about itself before it joins a cluster.
+/// A node's identity before it joins a cluster.
 #[derive(Clone, Debug)]
 pub struct LocalNode {
     /// The node's configured name.

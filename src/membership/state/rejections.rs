@@ -45,7 +45,7 @@ pub(crate) struct Rejections(BTreeMap<StoreId, RejectionStreak>);
 
 impl Rejections {
     /// Records a voter's rejection. Returns true if it is new.
-    fn note(&mut self, voter: StoreId, reason: RejectionReason, now: Instant) -> bool {
+    fn record_rejection(&mut self, voter: StoreId, reason: RejectionReason, now: Instant) -> bool {
         let known = self.0.get(&voter);
         let goes_on = known.filter(|known| {
             let is_pause = now.saturating_duration_since(known.last) > STILL_ALIVE_GAP_MAX;
@@ -140,7 +140,7 @@ impl PeerState {
         }
         let Some(voter) = voters.iter().find(is_by) else { return };
         let mut rejections = self.rejections.lock();
-        let is_news = rejections.note(voter.store, rejection.reason(), Instant::now());
+        let is_news = rejections.record_rejection(voter.store, rejection.reason(), Instant::now());
         let count = rejections.count(&voters);
         drop(rejections);
         self.metrics.set_rejecting_voters(count);
@@ -199,14 +199,17 @@ mod tests {
     #[test]
     fn rejections_count_each_voter_once() {
         let (mut rejections, voters, now) = (Rejections::default(), voters(3), Instant::now());
-        assert!(rejections.note(StoreId([2; 16]), RejectionReason::Removed, now));
-        assert!(!rejections.note(StoreId([2; 16]), RejectionReason::Removed, now));
-        assert!(rejections.note(StoreId([9; 16]), RejectionReason::Removed, now), "of no voter");
+        assert!(rejections.record_rejection(StoreId([2; 16]), RejectionReason::Removed, now));
+        assert!(!rejections.record_rejection(StoreId([2; 16]), RejectionReason::Removed, now));
+        assert!(
+            rejections.record_rejection(StoreId([9; 16]), RejectionReason::Removed, now),
+            "of no voter"
+        );
         assert_eq!(rejections.count(&voters), 1);
-        assert!(rejections.note(StoreId([3; 16]), RejectionReason::RolledBack, now));
+        assert!(rejections.record_rejection(StoreId([3; 16]), RejectionReason::RolledBack, now));
         assert_eq!(rejections.count(&voters), 2);
         assert!(rejections.withdraw(StoreId([2; 16])));
-        assert!(rejections.note(StoreId([1; 16]), RejectionReason::UnknownStore, now));
+        assert!(rejections.record_rejection(StoreId([1; 16]), RejectionReason::UnknownStore, now));
         assert_eq!(rejections.count(&voters), 1, "not every rejection is permanent");
     }
 
@@ -215,7 +218,7 @@ mod tests {
         let (mut rejections, voters, begin) = (Rejections::default(), voters(1), Instant::now());
         let mut count = |seconds| {
             let now = begin + Duration::from_secs(seconds);
-            rejections.note(StoreId([1; 16]), RejectionReason::StillAlive, now);
+            rejections.record_rejection(StoreId([1; 16]), RejectionReason::StillAlive, now);
             rejections.count(&voters)
         };
         assert_eq!([count(0), count(5), count(10), count(15)], [0; 4]);

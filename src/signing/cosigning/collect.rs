@@ -75,7 +75,7 @@ pub struct Voters {
 
 impl Voters {
     /// The voters of a shard according to the cluster metadata; `None` if they are not known yet.
-    pub fn of(directory: &Directory, shard: ShardId) -> Option<Voters> {
+    pub fn for_shard(directory: &Directory, shard: ShardId) -> Option<Voters> {
         let bundle = directory.trust_bundle()?;
         let entity = directory.shard(shard)?;
         let voter = |node: NodeId| {
@@ -130,7 +130,7 @@ impl Voters {
         self.bundle.count(note, &sets, TimeRule::Any).is_ok()
     }
 
-    /// Every voter but this node, each once.
+    /// The other voters, without duplicates.
     fn others(&self, own: NodeId) -> Vec<Voter> {
         let mut others: Vec<Voter> = Vec::new();
         for voter in self.sets.iter().flatten() {
@@ -171,7 +171,7 @@ pub async fn collect(
                 lines.push(line);
             }
             VoterResponse::Contradiction => {
-                services.signer.count_contradiction();
+                services.signer.count_divergence();
                 contradicting += 1;
             }
             VoterResponse::Outdated => {
@@ -298,7 +298,7 @@ mod tests {
         changes.push(change(shard_key(SHARD), shard.encode()));
         let directory = Directory::new(VaultScope::All);
         assert_eq!(directory.replace(1, &changes), Ok(true));
-        Voters::of(&directory, SHARD).expect("all are known")
+        Voters::for_shard(&directory, SHARD).expect("all are known")
     }
 
     fn keys(nodes: &[u8]) -> BTreeSet<[u8; 32]> {

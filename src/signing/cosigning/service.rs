@@ -43,7 +43,7 @@ impl CosignService {
     async fn handle(&self, request: CosignRequest) -> Result<Cosigned, RejectionDetail> {
         #[cfg(feature = "failpoints")]
         fail::fail_point!("cosign::answer", |_| {
-            Err((Reason::Store, "at a fail point".to_owned()))
+            Err((Reason::Store, "fail point triggered".to_owned()))
         });
         let malformed =
             |error: ledger_proto::convert::ConvertError| (Reason::Malformed, error.to_string());
@@ -57,7 +57,7 @@ impl CosignService {
         let seen = self.read_log(&requested)?;
         if let Err(rejected) = check(&requested, &seen, round) {
             if rejected.0 == Reason::Contradiction {
-                self.services.signer.count_contradiction();
+                self.services.signer.count_divergence();
                 error!(
                     vault = %requested.vault, size = requested.size, requested = %requested.root, here = %seen.root,
                     "vault history diverges from the requesting replica's"
@@ -144,7 +144,7 @@ fn entry_index(header: &BlockHeader, owner: ShardId, applied: u64, log_epoch: u6
     if is_here { header.index } else { 0 }
 }
 
-/// What the local log has at the requested size.
+/// The state of the local log at the requested size.
 struct LocalLog {
     /// Merkle root of the local log at the requested size.
     root: Digest,
@@ -239,7 +239,7 @@ mod tests {
             root: Digest([8; 32]),
         };
         let outcome = |root, next| {
-            let round = ReadRound::of(100, 50);
+            let round = ReadRound::new(100, 50);
             check(&requested, &LocalLog { root, next }, round).map_err(|(reason, _)| reason)
         };
         let (same, other) = (requested.root, Digest([9; 32]));

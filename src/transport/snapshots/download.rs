@@ -25,7 +25,7 @@ use super::fail_point;
 use super::fetch::Links;
 
 /// Timeout for connecting, and for opening a stream.
-const CONNECT_TIME_MAX: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// After this many rejected chunks, the sender's files are assumed to be corrupt.
 const CHUNKS_REJECTED_MAX: u32 = 3;
 /// Size of a message in addition to its chunk.
@@ -240,7 +240,7 @@ impl Download {
         let (requesting, snapshot) = (links.requesting, self.manifest.id.0);
         let (cluster, node, store) = (requesting.cluster, requesting.node, requesting.store);
         let fetch = FetchInput { cluster, node, store, snapshot, file, offset };
-        let opening = timeout(CONNECT_TIME_MAX, open(&links, self.manifest.sender.node, fetch));
+        let opening = timeout(CONNECT_TIMEOUT, open(&links, self.manifest.sender.node, fetch));
         let opened = self.unless_stopped(opening).await.map_err(AttemptError::Fetch)?;
         let mut responses = opened.map_err(|_| LinkError::TimedOut)??;
         loop {

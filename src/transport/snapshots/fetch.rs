@@ -74,7 +74,7 @@ impl Links {
 
 type SenderClient = SnapshotsClient<InterceptedService<Channel, MemberPass>>;
 
-/// Where fetched snapshots are stored and reported.
+/// The sink that stores and reports fetched snapshots.
 struct Target {
     store: Arc<SnapshotStore>,
     reports: Arc<dyn SnapshotReports>,
@@ -195,7 +195,7 @@ impl SnapshotFetcher for Fetcher {
 
 impl FetcherState {
     /// The wanted snapshots by sender; `None` once the fetcher is closed.
-    fn wanted(&self) -> Option<BTreeMap<NodeId, Vec<SnapshotId>>> {
+    fn wanted_snapshots(&self) -> Option<BTreeMap<NodeId, Vec<SnapshotId>>> {
         let queue = self.queue.lock();
         let mut wanted: BTreeMap<NodeId, Vec<SnapshotId>> = BTreeMap::new();
         let running = queue.running.values().map(|one| (one.sender, one.id));
@@ -290,7 +290,7 @@ async fn hold(shared: Weak<FetcherState>, every: Duration) {
     loop {
         sleep(every).await;
         let Some(shared) = shared.upgrade() else { return };
-        let Some(wanted) = shared.wanted() else { return };
+        let Some(wanted) = shared.wanted_snapshots() else { return };
         for (sender, mut ids) in wanted {
             // Later keepalives cover the remaining snapshots once these are done.
             ids.truncate(HELD_MAX);

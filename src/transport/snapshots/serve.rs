@@ -241,7 +241,7 @@ impl ChunkStream {
         }
     }
 
-    /// Sends everything from this position on; returns the number of bytes.
+    /// Sends all data starting at this position; returns the number of bytes.
     async fn send_from(
         &self,
         id: SnapshotId,

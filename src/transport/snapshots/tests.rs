@@ -237,7 +237,7 @@ async fn serve_rejects_invalid_requests() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn serve_closes_open_streams_on_shutdown() {
     let pair = Pair::start().await;
-    // So slow that the second chunk would take minutes.
+    // A rate limit so low that the second chunk would take minutes.
     let limits = ServeLimits { bytes_per_second: 64, ..serve_limits() };
     let (server, _, address) = serving(&pair, limits).await;
     let mut stream = query(&address, probe(&pair).into()).await;

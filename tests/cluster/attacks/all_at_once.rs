@@ -222,7 +222,7 @@ impl Siege {
 
     /// Waits until every attack has completed on every node. Fails only if progress stalls, because a slow machine may
     /// take minutes. The wait is bounded, because only the first completion of each attack counts as progress.
-    async fn wait(&self, besieged: &Besieged) {
+    async fn wait(&self, besieged: &AttackFixture) {
         let (mut counted, mut since) = (0, Instant::now());
         while counted < self.done.len() {
             besieged.assert_ready_now().await;
@@ -248,7 +248,7 @@ async fn repeat(attack: Attack, victim: Victim, packed: Bytes, count: Arc<Atomic
 }
 
 /// Three nodes and their state before the attacks.
-struct Besieged {
+struct AttackFixture {
     cluster: Cluster,
     vault: VaultRef,
     victims: Vec<Victim>,
@@ -258,8 +258,8 @@ struct Besieged {
     trap: TcpListener,
 }
 
-impl Besieged {
-    async fn start() -> Besieged {
+impl AttackFixture {
+    async fn start() -> AttackFixture {
         let cluster = Cluster::start_with(3, &SETTINGS).await;
         let begun = Instant::now();
         let vault = cluster.vaults("besieged", 1).await[0];
@@ -289,7 +289,7 @@ impl Besieged {
         });
         let victims = victims.collect();
         let peaks = cluster.servers.iter().map(peak_bytes).collect();
-        Besieged { cluster, vault, victims, begun, peaks, trap }
+        AttackFixture { cluster, vault, victims, begun, peaks, trap }
     }
 
     fn honest(&self) -> HonestClient {
@@ -353,7 +353,7 @@ impl Besieged {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make test-all"]
 async fn nodes_survive_concurrent_hostile_clients() {
-    let besieged = Besieged::start().await;
+    let besieged = AttackFixture::start().await;
     let siege = Siege::begin(&besieged.victims);
     besieged.p99("during the attacks", siege.wait(&besieged)).await;
     drop(siege);
@@ -366,7 +366,7 @@ async fn nodes_survive_concurrent_hostile_clients() {
 async fn soak() {
     let minutes = std::env::var(MINUTES_VARIABLE).expect("cargo xtask hostile sets it");
     let time = Duration::from_secs(60) * minutes.parse::<u32>().expect("minutes are a number");
-    let besieged = Besieged::start().await;
+    let besieged = AttackFixture::start().await;
     let quiet = besieged.p99("quiet", tokio::time::sleep(ROUNDS)).await;
     let siege = Siege::begin(&besieged.victims);
     let (begun, mut not_ready) = (Instant::now(), BTreeSet::new());

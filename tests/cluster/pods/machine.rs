@@ -129,7 +129,7 @@ impl Machine {
         for link in ["bin", "sbin", "lib", "lib64"] {
             symlink(format!("usr/{link}"), root.join(link)).unwrap();
         }
-        // As in the image, see deploy/programs.sh.
+        // Mirror the binary layout of the container image; see deploy/programs.sh.
         for program in ["ledger", "ledger-cli"] {
             std::fs::write(root.join("programs").join(program), "").unwrap();
         }

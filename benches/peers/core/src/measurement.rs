@@ -10,15 +10,15 @@ use hdrhistogram::Histogram;
 pub struct Measurement {
     /// Length of the measured interval.
     pub elapsed: Duration,
-    /// User and system time of all servers in that interval.
+    /// User and system time of all servers in the measured interval.
     pub server_cpu: Duration,
-    /// User and system time of the load generator in that interval.
+    /// User and system time of the load generator in the measured interval.
     pub generator_cpu: Duration,
-    /// Operations that succeeded in that interval.
+    /// Operations that succeeded in the measured interval.
     pub operations: u64,
     /// Requests that failed at any time, including the warm-up.
     pub errors: u64,
-    /// The message of one of those failures.
+    /// The error message of one failed request.
     pub sample_error: Option<String>,
     latencies_us: Histogram<u64>,
 }

@@ -32,7 +32,7 @@ pub(super) struct Report {
     times: Times,
     bundle: Option<u64>,
     checkpoint: Option<Checkpoint>,
-    replayed: Replayed,
+    replayed: ReplayCounts,
     replicas: Vec<Replica>,
     recoveries: Vec<RecoveryBlock>,
     findings: Vec<Finding>,
@@ -49,7 +49,7 @@ struct Checkpoint {
 }
 
 #[derive(Serialize)]
-struct Replayed {
+struct ReplayCounts {
     blocks: u64,
     transactions: u64,
     operations: u64,
@@ -140,7 +140,7 @@ impl Report {
             times,
             bundle: audit.bundle_sequence(),
             checkpoint,
-            replayed: Replayed {
+            replayed: ReplayCounts {
                 blocks: replayed.blocks,
                 transactions: replayed.transactions,
                 operations: replayed.operations,

@@ -18,7 +18,7 @@ use ledger_proof::system_entity::{ClusterEntity, SequenceEntity, SystemEntity};
 use ledger_types::{StateKey, VaultRef};
 use serde::Serialize;
 
-use super::inventory::{self, Listed};
+use super::inventory::{self, InventoryEntry};
 use super::{connect, data_vaults, namespaces};
 use crate::args::GlobalOptions;
 use crate::failure::Failure;
@@ -129,7 +129,7 @@ fn write_failure(file: &Path, error: WriteError) -> Failure {
 async fn add_vault<W: Write>(
     client: &Client,
     writer: &mut SnapshotWriter<W>,
-    listed: Listed,
+    listed: InventoryEntry,
     file: &Path,
     reached: impl Fn(u64, u64),
 ) -> Result<bool, Failure> {
@@ -164,7 +164,7 @@ async fn add_vault<W: Write>(
 /// Fetches the vault's metadata with its proof, and the proof of its latest block. Returns `None` if it was deleted.
 async fn proofs(
     client: &Client,
-    listed: Listed,
+    listed: InventoryEntry,
 ) -> Result<Option<(VaultMetadata, Option<SavedProof>, VerifiedGet)>, Failure> {
     let (vault, newest) = (listed.vault, VerifiedOptions::linearizable());
     // Any key works, because only the signed checkpoint in the response is needed.

@@ -16,7 +16,7 @@ const PAGE_ITEMS: u32 = 1_000;
 
 /// A vault to back up.
 #[derive(Clone, Copy)]
-pub(super) struct Listed {
+pub(super) struct InventoryEntry {
     pub(super) vault: VaultRef,
     /// True if the vault may not have its genesis block yet.
     is_creating: bool,
@@ -28,7 +28,7 @@ pub(super) async fn list(
     client: &Client,
     namespace: Option<&str>,
     vault: Option<u64>,
-) -> Result<Vec<Listed>, Failure> {
+) -> Result<Vec<InventoryEntry>, Failure> {
     let namespace = match namespace {
         Some(text) => Some(verified::namespace(client, text).await?.id),
         None => None,
@@ -43,7 +43,7 @@ pub(super) async fn list(
             return Err(Failure::failed(format!("the namespace has no vault {number}")));
         }
     }
-    listed.push(Listed { vault: VaultRef::SYSTEM, is_creating: false });
+    listed.push(InventoryEntry { vault: VaultRef::SYSTEM, is_creating: false });
     listed.sort_unstable_by_key(|one| one.vault);
     Ok(listed)
 }
@@ -51,7 +51,7 @@ pub(super) async fn list(
 async fn live_vaults(
     client: &Client,
     namespace: Option<NamespaceId>,
-) -> Result<Vec<Listed>, Failure> {
+) -> Result<Vec<InventoryEntry>, Failure> {
     let prefix = namespace.map_or_else(|| VAULT_PREFIX.to_owned(), vault_prefix);
     let (list, options) = (ListSelector::Entities(prefix), VerifiedOptions::linearizable());
     let mut pages = client.verified_list(VaultRef::SYSTEM, list, PAGE_ITEMS, options)?;
@@ -64,14 +64,14 @@ async fn live_vaults(
             // A namespace exists before its vault 0 is active.
             let is_live = state == VaultState::Active || is_creating && vault.vault == VaultId(0);
             if is_live && vault != VaultRef::SYSTEM {
-                listed.push(Listed { vault, is_creating });
+                listed.push(InventoryEntry { vault, is_creating });
             }
         }
     }
     Ok(listed)
 }
 
-impl Listed {
+impl InventoryEntry {
     /// Succeeds if a read failed because the vault was deleted after it was listed, or is not created yet. Fails for
     /// any other error, and for a reported deletion that `_system` contradicts.
     pub(super) async fn confirm_gone(

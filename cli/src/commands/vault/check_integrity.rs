@@ -80,7 +80,7 @@ pub(crate) async fn run(
         checks.iter().filter(is_wanted).count()
     };
     match (count(true), count(false)) {
-        (0, 0) => Err(Failure::failed("no node could check the vault")),
+        (0, 0) => Err(Failure::failed("failed to check the vault on any node")),
         (_, 0) => Ok(()),
         (_, bad) => Err(Failure::rejected(format!("{bad} replicas failed the integrity check"))),
     }

@@ -48,7 +48,7 @@ impl Counts {
 }
 
 impl Measurement {
-    /// Measures for `duration` from `begin` on, over this many vaults.
+    /// Measures for `duration`, starting at `begin`, over this many vaults.
     pub(crate) fn new(begin: Instant, duration: Duration, vaults: usize) -> Measurement {
         let latencies_us = Histogram::new_with_bounds(1, LATENCY_MAX_US, 3);
         let counts = Counts {

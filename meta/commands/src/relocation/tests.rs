@@ -43,7 +43,7 @@ fn change(shard: &ShardEntity, wanted: &[NodeId]) -> SystemCommand {
     SystemCommand::ChangeReplicas(ChangeReplicas { shard, epoch, add, remove })
 }
 
-/// What the leader of `_system` or of a shard does next, all from the stored entities.
+/// The next step of the leader of `_system` or of a shard, derived from the stored entities.
 fn next_command(script: &Script) -> Option<SystemCommand> {
     let draft = Draft::new(script, 0);
     if let Some(record) = draft.vault_moves().expect("vault moves are well formed").pop() {

@@ -43,7 +43,7 @@ fn change_adds_removes_and_replaces_all_voters() {
 fn change_rejects_invalid_requests() {
     let mut script = five(
         "change 9 epoch=1 add=4              => refused: shard 9 is not a shard of this cluster
-         change 1 epoch=2 add=4              => refused: shard 1 is at epoch 1
+         change 1 epoch=2 add=4              => refused: epoch mismatch: shard 1 is at epoch 1
          change 1 epoch=1 add=9              => refused: node ID 9 does not exist
          change 1 epoch=1 add=3              => refused: shard 1 already has a replica on node ID 3
          change 1 epoch=1 add=4,4            => refused: shard 1 already has a replica on node ID 4
@@ -52,7 +52,7 @@ fn change_rejects_invalid_requests() {
          change 1 epoch=1 remove=1000,1001,1002 => refused: shard 1 would have 0 voters; it needs 1
          finish 9 epoch=1                    => refused: shard 9 is not a shard of this cluster
          finish 1 epoch=1                    => refused: shard 1 has no membership change in progress
-         finish 1 epoch=7                    => refused: shard 1 is at epoch 1
+         finish 1 epoch=7                    => refused: epoch mismatch: shard 1 is at epoch 1
          get sequence/incarnation            => next 1003",
     );
     script.set_node_state(NodeId(4), NodeState::Draining);
@@ -83,7 +83,7 @@ fn change_in_progress_can_only_abandon_added_replicas() {
          get shard/1                             => shard 1 epoch 3: 1000@1(old,new) 1001@2(old,new) 1002@3(old) 1003@4(learner,added) 1004@5(new,learner,added)
          keys tombstone/                         =>
          change 1 epoch=3 remove=1004            => shard 1 epoch 4 adds nobody
-         finish 1 epoch=2                        => refused: shard 1 is at epoch 4
+         finish 1 epoch=2                        => refused: epoch mismatch: shard 1 is at epoch 4
          finish 1 epoch=4                        => shard 1 epoch 5 is settled
          get shard/1                             => shard 1 epoch 5: 1000@1 1001@2
          keys tombstone/                         => tombstone/1/1002 tombstone/1/1003 tombstone/1/1004",

@@ -98,7 +98,7 @@ fn adopt(
         return Ok(Adoption::Done);
     };
     let Some(row) = row.filter(|_| !cx.read(|node| node.is_corrupt(shard, vault))) else {
-        error!(%vault, "vault is corrupt and stays closed");
+        error!(%vault, "vault is corrupt and remains unavailable");
         return Ok(Adoption::Corrupt);
     };
     // The cached metadata may come from a single peer, so confirm it.
@@ -123,7 +123,7 @@ fn adopt(
             }
         }
     }
-    info!(%vault, shard = shard.0, "adopted vault whose move the surviving replica had missed");
+    info!(%vault, shard = shard.0, "adopted vault during quorum recovery; the surviving replica had missed its move");
     Ok(Adoption::Done)
 }
 
@@ -143,7 +143,7 @@ fn await_release(
             return Ok(Adoption::Later);
         }
     }
-    error!(%vault, owner = source.0, "cannot adopt vault whose state contradicts the metadata; it stays closed");
+    error!(%vault, owner = source.0, "failed to adopt vault: its state conflicts with the metadata; it remains unavailable");
     Ok(Adoption::Corrupt)
 }
 
@@ -158,7 +158,7 @@ fn release_first(
     let command =
         vault_entry(CommandKind::ReleaseVault, vault, owner_epoch, &ReleaseVault.encode());
     let released = propose(cx, shard, command)?;
-    info!(%vault, shard = shard.0, ?released, "proposed vault release that the surviving replica had missed");
+    info!(%vault, shard = shard.0, ?released, "proposed vault release during quorum recovery; the surviving replica had missed it");
     Ok(Adoption::Later)
 }
 

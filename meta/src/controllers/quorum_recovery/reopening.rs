@@ -135,7 +135,7 @@ fn open(
 ) -> Poll<Result<(), String>> {
     if cx.read(|node| node.is_corrupt(recovery.shard, vault)) {
         // A command for it would stop the whole shard.
-        error!(%vault, "vault is corrupt and stays closed");
+        error!(%vault, "vault is corrupt and remains unavailable");
         return Ok(Ok(()));
     }
     if !load_vault(cx, vault)? {

@@ -47,7 +47,7 @@ pub enum MoveError {
     Rejected(SystemRejection),
     #[error("failed to update the metadata: {0:?}")]
     Directory(Rejection),
-    #[error("the vault move is still in progress; its outcome is not known yet")]
+    #[error("the vault move is still in progress; its outcome is unknown")]
     Unfinished,
     /// The metadata cannot be read.
     #[error(transparent)]

@@ -9,7 +9,7 @@ const ROUND_KEYS: u64 = 50;
 /// Maximum memory loaded per changed key during a batch: a bucket and the pages above it, most of which are shared by the
 /// keys of one batch.
 const LOADED_BYTES_PER_KEY: usize = 4 * 1024;
-/// Changed keys after which pages are written, unless the budget requires it earlier.
+/// Number of changed keys that triggers a flush, unless the memory budget forces one earlier.
 const FLUSH_KEYS: usize = 400;
 
 /// Like the node's `VaultCache`: over budget, changed pages are written and half of the budget is freed, so that the

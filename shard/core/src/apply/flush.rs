@@ -115,15 +115,15 @@ impl<'a> Pruning<'a> {
         let Some(stored) = stored_vault_row(self.view, self.vault)? else { return Ok(floor) };
         let target = row.height.saturating_sub(history_blocks).min(stored.height);
         let budget = self.left;
-        let floor = self.history(floor, target)?;
+        let floor = self.delete_superseded_records(floor, target)?;
         self.left = budget;
-        self.pages(&stored, floor)?;
+        self.delete_old_pages(&stored, floor)?;
         Ok(floor)
     }
 
     /// Deletes superseded records block by block; returns the new floor. A record that block `h` superseded was last
     /// visible at `h - 1`. The keys come from the body, which is cheaper than an index row for each of them.
-    fn history(&mut self, floor: u64, target: u64) -> Result<u64, ReadFault> {
+    fn delete_superseded_records(&mut self, floor: u64, target: u64) -> Result<u64, ReadFault> {
         let mut floor = floor;
         while floor < target && self.left > 0 {
             floor = floor.saturating_add(1);
@@ -139,7 +139,7 @@ impl<'a> Pruning<'a> {
 
     /// Deletes the oldest anchor, and the pages that the next one does not use, as long as the next one also covers the
     /// floor. The oldest anchor that is kept therefore always has all its pages.
-    fn pages(&mut self, stored: &VaultRow, floor: u64) -> Result<(), ReadFault> {
+    fn delete_old_pages(&mut self, stored: &VaultRow, floor: u64) -> Result<(), ReadFault> {
         let anchors = Anchors { view: self.view, vault: self.vault, row: stored };
         let Some(mut oldest) = anchors.at_or_above(0)? else { return Ok(()) };
         while self.left > 0 && oldest.height < floor {
@@ -147,7 +147,7 @@ impl<'a> Pruning<'a> {
             if next.height > floor {
                 break;
             }
-            self.retired(next.height)?;
+            self.delete_retired_pages(next.height)?;
             self.delete(Family::Tree, tree_anchor_key(self.vault, oldest.height));
             oldest = next;
         }
@@ -155,7 +155,7 @@ impl<'a> Pruning<'a> {
     }
 
     /// Deletes the pages that the flush at a height retired.
-    fn retired(&mut self, height: u64) -> Result<(), ReadFault> {
+    fn delete_retired_pages(&mut self, height: u64) -> Result<(), ReadFault> {
         let (from, end) = retired_page_range(self.vault, height);
         let mut keys = Vec::new();
         self.view.scan(Family::Tree, &from, &end, &mut |key, _| {

@@ -1,6 +1,6 @@
 //! The in-memory state of a vault: its row, the frontier of its block log and its state tree.
 //!
-//! Loading replays the blocks above the tree's anchor, which is also how the tree recovers from a crash.
+//! Loading replays the blocks since the last tree flush, which is also how the tree recovers from a crash.
 
 use std::collections::BTreeSet;
 
@@ -38,8 +38,8 @@ pub(crate) struct LoadedVault {
 }
 
 impl LoadedVault {
-    /// Loads a vault; `None` if there is no such vault. After a crash the blocks above the anchor are replayed into the
-    /// tree.
+    /// Loads a vault; `None` if there is no such vault. After a crash the blocks since the last tree flush are replayed
+    /// into the tree.
     pub(crate) fn load(
         vault: VaultRef,
         view: &dyn StateView,
@@ -48,7 +48,7 @@ impl LoadedVault {
         if row.status == VaultStatus::Purged {
             return Ok(Some(Box::new(LoadedVault::purged(row))));
         }
-        if let Some(what) = row.contradiction() {
+        if let Some(what) = row.find_inconsistency() {
             return Err(ReadFault::Corrupt { what });
         }
         let frontier = Frontier::load(row.log_size, &StoredLog { view, vault })?;
@@ -123,7 +123,7 @@ impl LoadedVault {
 pub(crate) fn vault_row(vault: VaultRef, state: &LoadedVault) -> RowWrite {
     if state.row.status != VaultStatus::Purged {
         assert_eq!(
-            state.row.contradiction(),
+            state.row.find_inconsistency(),
             None,
             "an inconsistent vault row could not be loaded again"
         );
@@ -132,7 +132,7 @@ pub(crate) fn vault_row(vault: VaultRef, state: &LoadedVault) -> RowWrite {
     RowWrite { family: Family::Vaults, key: vault_row_key(vault), value }
 }
 
-/// Reconciles the tree with the keys that blocks above the anchor changed. Returns the number of keys.
+/// Reconciles the tree with the keys that blocks since the last tree flush changed. Returns the number of keys.
 fn catch_up(
     tree: &mut StateTree,
     vault: VaultRef,

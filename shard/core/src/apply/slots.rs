@@ -128,7 +128,7 @@ pub(crate) struct KeyChange {
     tx_index: u32,
 }
 
-/// All state keys that a batch touches in one vault.
+/// The working set of a batch in one vault: one slot for each state key that it reads or writes.
 #[derive(Debug, Default)]
 pub(crate) struct Slots {
     index: BTreeMap<StateKey, u32>,

@@ -131,7 +131,7 @@ impl VaultBatch {
     /// only on that shard's log, so all replicas agree on it after the same entry, regardless of what other shards have
     /// done to the vault since.
     ///
-    /// Fails if the shard has adopted the vault but the vault's row is still that of an earlier owner. Continuing would
+    /// Fails if the shard has adopted the vault but the vault's row still has a stale owner epoch. Continuing would
     /// reject commands that other replicas apply.
     pub(crate) fn owned_row(
         &self,

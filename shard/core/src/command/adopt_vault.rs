@@ -145,7 +145,7 @@ impl ReplicatedCommand for AdoptVault {
         let owned = OwnedRow { owner_epoch, state: OwnedState::Active };
         batch.set_owned_row(shard, owned, &mut output.rows);
         match batch.state().map(|state| &state.row) {
-            // A snapshot from this or a later owner is already installed; only the table is behind.
+            // A snapshot with the vault at this or a higher owner epoch is already installed; only the table is stale.
             Some(row) if row.owner_epoch >= owner_epoch => {}
             Some(row) if command.fits(row, shard) => {
                 let row = &mut batch.state_mut().row;

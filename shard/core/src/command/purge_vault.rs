@@ -235,7 +235,7 @@ mod tests {
         machine.applier = Applier::new(machine.config);
         machine.apply_batch(std::slice::from_ref(&entry));
         assert_eq!(machine.rows, after);
-        // And after it: nothing happens.
+        // After a restart, the command is still a no-op.
         machine.restart();
         let output = machine.apply_batch(&[entry]);
         assert!(output.erased.is_empty() && output.replies.is_empty());

@@ -61,7 +61,7 @@ impl ReplicatedCommand for ReleaseVault {
             return Ok(reply);
         }
         batch.set_owned_row(shard, released_after(*owner_epoch), &mut output.rows);
-        // Otherwise a snapshot from a later owner is already installed, and only the table is behind.
+        // Otherwise a snapshot with the vault at a higher owner epoch is installed, and only the table is stale.
         if batch.state().is_some_and(|state| state.row.owner == shard) {
             batch.state_mut().row.is_released = true;
         }

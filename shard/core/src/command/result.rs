@@ -85,13 +85,17 @@ pub enum RestoreRejection {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum BlockRule {
-    #[error("its timestamp is after the year 2262, or does not match those of its transactions")]
+    #[error(
+        "the block's timestamp is after the year 2262, or does not match those of its transactions"
+    )]
     Time,
-    #[error("its Raft term or index precedes that of the previous block")]
+    #[error("the block's Raft term or index precedes that of the previous block")]
     LogPosition,
-    #[error("a client's sequence number is not the next one, or its deduplication mode changes")]
+    #[error("a client's sequence number is out of order, or its deduplication mode changed")]
     Sequence,
-    #[error("its recovery has an invalid previous block, log epoch or sequence number")]
+    #[error(
+        "the block's recovery operation has an invalid previous block, log epoch or sequence number"
+    )]
     Recovery,
 }
 

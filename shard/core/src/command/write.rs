@@ -105,8 +105,9 @@ impl WriteCommand {
         let actor = reader.text_u16("actor", CLIENT_ID_BYTES_MAX)?.to_owned();
         let count = reader.u32("operations")? as usize;
         let limits = (OPERATIONS_MAX, OPERATION_BYTES_MIN);
-        let operations = reader
-            .list("operations", count, limits, |reader| checked(decode_operation(reader)?))?;
+        let operations = reader.list("operations", count, limits, |reader| {
+            validate_operation(decode_operation(reader)?)
+        })?;
         if operations.is_empty() {
             return Err(DecodeError::Invalid { field: "operations", rule: "must not be empty" });
         }
@@ -116,7 +117,7 @@ impl WriteCommand {
 }
 
 /// Rejects a relationship whose parts are valid individually but too long together.
-fn checked(operation: Operation) -> Result<Operation, DecodeError> {
+fn validate_operation(operation: Operation) -> Result<Operation, DecodeError> {
     if let Operation::CreateRelationship { resource, relation, subject }
     | Operation::DeleteRelationship { resource, relation, subject } = &operation
         && StateKey::check_relationship(resource, relation, subject).is_err()

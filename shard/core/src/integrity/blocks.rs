@@ -179,7 +179,7 @@ impl<'a> Check<'a> {
         if !(1..=u64::MAX / 2).contains(&row.tree_anchor.next_page_id) {
             self.issue(row.height, IssueKind::VaultRow, "next page ID is out of range")?;
         }
-        match row.contradiction() {
+        match row.find_inconsistency() {
             Some(what) => self.issue(row.height, IssueKind::VaultRow, what),
             None => Ok(()),
         }

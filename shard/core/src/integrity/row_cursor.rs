@@ -20,7 +20,7 @@ pub(super) type Row = (Vec<u8>, Vec<u8>);
 pub(super) struct RowCursor<'a> {
     view: &'a dyn StateView,
     family: Family,
-    /// Where the next scan begins, and where the range ends.
+    /// Start of the next scan, and end of the range.
     range: (Vec<u8>, Vec<u8>),
     rows: VecDeque<Row>,
     /// The range has no rows after `rows`.

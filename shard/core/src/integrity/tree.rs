@@ -119,7 +119,7 @@ struct Walk<'a, 'b> {
 }
 
 impl Walk<'_, '_> {
-    /// Checks the tree of an anchor, given that of the previous one.
+    /// Checks the state tree of one flush, given the tree of the previous flush.
     fn tree(&mut self, before: Option<&TreeAnchor>, anchor: &TreeAnchor) -> Result<(), Halt> {
         let (view, vault) = (self.check.view, self.check.vault);
         let header = query::block_header(view, vault, anchor.height);

@@ -834,7 +834,7 @@ fn leadership_transfer_skips_corrupt_replica() {
         let status = cluster.status(id);
         (status.term, status.is_corrupt)
     };
-    // Nothing repairs it for now.
+    // No repair is triggered yet.
     cluster.hold = true;
     cluster.corruption(corrupt, 0, false);
     cluster.tick(5);
@@ -860,7 +860,7 @@ fn leadership_transfer_skips_corrupt_replica() {
 #[test]
 fn leadership_transfer_to_replica_not_yet_known_corrupt_is_aborted() {
     let (mut cluster, corrupt) = elected();
-    // Nothing repairs it for now.
+    // No repair is triggered yet.
     cluster.hold = true;
     cluster.corruption(corrupt, 0, false);
     while cluster.leader(0) == Some(corrupt) {
@@ -871,7 +871,7 @@ fn leadership_transfer_to_replica_not_yet_known_corrupt_is_aborted() {
     cluster.transfer(leader, 0, corrupt);
     cluster.deliver();
     assert_eq!(cluster.leader(0), Some(leader));
-    // Nor do writes wait for an election timeout.
+    // Writes do not wait for an election timeout.
     cluster.propose(leader, 0, "w");
     cluster.tick(5);
     assert!(cluster.acknowledged.contains(&(ShardId(0), "w".to_owned())));

@@ -25,7 +25,7 @@ pub struct ContentQuery {
     pub with_relationships: bool,
 }
 
-/// Where the next page begins: after this key, or at the first item of its kind.
+/// Pagination cursor. The next page begins after this key, or at the first item of its kind.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ContentCursor {
     /// A position in the list of entities.

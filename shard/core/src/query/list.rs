@@ -38,10 +38,10 @@ pub struct PageLimits<'a> {
     pub after: Option<&'a [u8]>,
     /// Maximum number of items; at least 1.
     pub items_max: usize,
-    /// Bytes after which the page ends; its first item is always included.
+    /// Page size limit in bytes; the first item is always included.
     pub bytes_max: usize,
-    /// Rows after which the page ends, even without an item. May be exceeded by the few thousand rows that are read
-    /// together.
+    /// Limit on the rows scanned for one page, even if no item is found. May be exceeded by the few thousand rows that
+    /// are read together.
     pub rows_max: usize,
 }
 
@@ -313,8 +313,8 @@ impl<'a> List<'a> {
         Ok(last)
     }
 
-    /// Reads up to `keys_max` current and as many superseded keys from `from` on, and visits those up to the last key
-    /// that both cover. Returns that key, or `None` at the end or if the visitor stops.
+    /// Reads up to `keys_max` current and as many superseded keys, starting at `from`, and visits those up to the last
+    /// key that both cover. Returns that key, or `None` at the end or if the visitor stops.
     fn visit_chunk(
         &self,
         from: &[u8],
@@ -437,7 +437,7 @@ struct HistoryKeys {
     idle_rows: usize,
 }
 
-/// Where a history scan continues.
+/// Resume position of a history scan.
 enum HistoryStep {
     /// Continue at the next row.
     Row,
@@ -519,7 +519,7 @@ fn behind(resource_key: &[u8]) -> Vec<u8> {
     [resource_key, &[BEHIND_SEPARATOR]].concat()
 }
 
-/// Adds resources from `from` on.
+/// Adds resources, starting at `from`.
 fn collect(
     list: &List<'_>,
     from: &[u8],

@@ -142,7 +142,7 @@ fn open_tree(state: &StateAt<'_>, keys_max: usize) -> Result<StateTree, QueryErr
     Ok(tree)
 }
 
-/// A replay from one anchor to a height.
+/// A replay of blocks from a flushed state tree root (anchor) to a target height.
 struct ReplayPath {
     anchor: TreeAnchor,
     /// Blocks in between whose bodies are still to be read.
@@ -172,8 +172,8 @@ impl ReplayPath {
     }
 }
 
-/// The anchor with the fewest changed keys between it and a state's height, and these keys. Both directions are read in
-/// parallel, the cheaper one first, so that little more is read than the cheaper one needs.
+/// The flushed tree root (anchor) with the fewest changed keys between it and a state's height, and these keys. Both
+/// directions are read in parallel, the cheaper one first, so that little more is read than the cheaper one needs.
 fn nearest_anchor(
     state: &StateAt<'_>,
     keys_max: usize,

@@ -182,7 +182,8 @@ impl<'a> StateAt<'a> {
         Ok(Some(ProvedList { state, list, values }))
     }
 
-    /// The values of the leaves from `kept` or the list's start on, within the limits.
+    /// Reads the leaf values of one list page, up to its limits. Starts at `kept`, the last key of the previous page,
+    /// or at the start of the list.
     fn list_values(&self, request: &ListRequest<'_>) -> Result<LeafValues, ReadFault> {
         let ListRequest { prefix, kept, limits, value_bytes } = *request;
         let is_inside = kept.is_none_or(|kept| kept.starts_with(prefix));

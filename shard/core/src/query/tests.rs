@@ -53,7 +53,7 @@ fn resource_query(resource_type: &str, at_height: Option<u64>) -> ResourceQuery<
     ResourceQuery { vault: vault(), resource_type, at_height }
 }
 
-/// The resources of a type in a list of relationships, each once.
+/// The resources of a type in a list of relationships, without duplicates.
 fn resources_of(related: &[Relationship], resource_type: &str) -> Vec<String> {
     let prefix = format!("{resource_type}:");
     let names = related.iter().map(|one| one.resource.clone());

@@ -1,7 +1,7 @@
 //! Asynchronous fetches of log entries that are only on disk.
 //!
-//! If the entries are unreadable, the log is truncated to the applied index, unless the replica's state is corrupt too.
-//! Unapplied entries are never dropped.
+//! If the entries are unreadable, the log prefix up to the applied index is discarded, unless the replica's state is
+//! corrupt too. Unapplied entries are never dropped.
 
 use super::RaftReplica;
 use super::log_cache::WantedRange;

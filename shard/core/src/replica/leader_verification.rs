@@ -27,7 +27,7 @@ const ALONE_TIMEOUTS: usize = 6;
 /// Minimum election timeouts for which an unknown leader may be unresponsive and still count as leading. Without this
 /// replica it may have no quorum, and then repeatedly steps down and is re-elected.
 const SILENT_TIMEOUTS: usize = 4;
-/// Maximum number of confirmed leaders to remember.
+/// Maximum number of confirmed leaders to cache.
 const INTRODUCED_MAX: usize = 8;
 
 /// The leaders that members have confirmed, and the unknown leader that awaits confirmation.
@@ -154,7 +154,7 @@ impl RaftReplica {
             None => Some(MessageFault::UnknownPeer),
             Some(_) => match (tag, numbers.as_chunks::<8>()) {
                 (LEADER_QUERY, ([], [])) => {
-                    let (leader, node) = self.followed();
+                    let (leader, node) = self.current_leader();
                     let reply = [LEADER_RESPONSE, &leader.to_be_bytes(), &node.0.to_be_bytes()];
                     effects.messages.push(self.non_raft_message(
                         message.from,
@@ -180,7 +180,7 @@ impl RaftReplica {
     }
 
     /// This replica's leader, which may be itself, and its node.
-    fn followed(&self) -> (u64, NodeId) {
+    fn current_leader(&self) -> (u64, NodeId) {
         let raft = &self.raw.raft;
         let leads = raft.state == StateRole::Leader;
         let is_reachable = leads || raft.election_elapsed < self.config.election_ticks;

@@ -15,7 +15,7 @@ pub(super) enum Miss {
     Truncated,
     /// The requested entries follow the log's last entry.
     Beyond,
-    /// They are on disk only; [`LogCache::take_wanted`] returns the range.
+    /// The entries are only on disk; [`LogCache::take_wanted`] returns the range.
     OnDisk,
 }
 
@@ -295,7 +295,7 @@ impl LogCache {
             let of_range = self.fetched[position..].iter().take_while(|entry| entry.index < high);
             return Ok(take_bytes(of_range, max_bytes));
         }
-        // On any error except "temporarily unavailable", raft-rs panics or requests a snapshot (trap 10).
+        // On any error except "temporarily unavailable", raft-rs panics or requests a snapshot (raft-rs pitfall 10).
         assert!(can_wait, "entries that raft needs at once are above the applied index");
         if self.requested.borrow_mut().insert(low) {
             let wanted = WantedRange { low, high: high.min(cached_first), max_bytes };

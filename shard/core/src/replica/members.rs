@@ -26,7 +26,7 @@ use crate::rows::MEMBERS_MAX;
 #[cfg(test)]
 mod tests;
 
-/// Maximum number of unknown peers whose nodes are remembered: enough for a leader and changing candidates.
+/// Maximum number of unknown peers whose nodes are cached: enough for a leader and changing candidates.
 const UNKNOWN_PEERS_MAX: usize = 8;
 const ADDED_MAX: usize = 64;
 
@@ -129,7 +129,7 @@ impl RaftReplica {
     }
 
     /// Proposes one step towards this epoch of the shard's entity, if this replica leads, no other step is in progress and
-    /// the step fits the configuration. There is no reply; the caller checks the configuration (trap 13).
+    /// the step fits the configuration. There is no reply; the caller checks the configuration (raft-rs pitfall 13).
     ///
     /// No step is in progress means that every change in this leader's log is applied here, those of earlier terms too. So
     /// the known epoch is the newest in the log, and a leader with an old copy of the entity changes nothing.
@@ -159,7 +159,7 @@ impl RaftReplica {
         let is_voter = |id: u64| conf.voters.contains(&id) || conf.voters_outgoing.contains(&id);
         let mut out = ConfChangeV2::default();
         match change {
-            // A leader that is removed from its shard does not step down automatically (trap 14).
+            // A leader that is removed from its shard does not step down automatically (raft-rs pitfall 14).
             MemberChange::LeaveJoint if is_joint && conf.voters.contains(&self.replica_id.0) => {}
             MemberChange::Follow if !is_joint && epoch > conf.epoch => {
                 // It votes already, so nothing changes. Without any change it would be a request to leave a joint
@@ -253,7 +253,7 @@ impl RaftReplica {
     }
 
     /// A leader may find that its predecessor's change removes it. raft-rs would keep leading and panic on the next
-    /// acknowledgment (trap 14).
+    /// acknowledgment (raft-rs pitfall 14).
     fn step_down_if_removed(&mut self) {
         let raft = &mut self.raw.raft;
         if raft.prs().get(self.replica_id.0).is_none() {

@@ -9,10 +9,10 @@ use std::mem;
 
 use crate::snapshot::{SnapshotId, SnapshotManifest};
 
-/// Ticks without a message from the receiver after which an offer has failed.
+/// Ticks without a message from the receiver after which a snapshot transfer has failed.
 const IDLE_TICKS_MAX: u32 = 200;
-/// Ticks without progress after which an offer is dropped whatever its receiver does, so that it cannot pin the log
-/// forever; a large one gets more time for its installation.
+/// Ticks without progress after which a snapshot transfer is canceled even if its receiver is live, so that it cannot
+/// pin the log forever; a large one gets more time for its installation.
 const STILL_TICKS_MAX: u32 = 24_000;
 /// The slowest tolerated installation rate, in bytes per tick.
 const BYTES_PER_TICK_MIN: u64 = 16 * 1024;
@@ -106,7 +106,7 @@ pub(super) struct Offers {
 }
 
 impl Offers {
-    /// True if there are no offers, repairs or files to release.
+    /// True if there are no snapshot transfers, repairs or files to release.
     pub(super) fn is_idle(&self) -> bool {
         self.offers.is_empty() && self.repairs.is_empty() && self.releases.is_empty()
     }
@@ -133,8 +133,8 @@ impl Offers {
         self.repairs.contains_key(&to)
     }
 
-    /// Starts the offers that are ready for members with a corrupt state. They bypass Raft, which sees no need for
-    /// them.
+    /// Starts the snapshot transfers that are ready for members with a corrupt state. They bypass Raft, which sees no
+    /// need for them.
     pub(super) fn take_repairs(&mut self) -> Vec<(u64, SnapshotManifest)> {
         let is_ready = |to: &u64| matches!(self.offers.get(to), Some(Offer::Ready(_)));
         let ready = self.repairs.iter().map(|(&to, &index_min)| (to, index_min));
@@ -220,8 +220,8 @@ impl Offers {
         }
     }
 
-    /// One tick of every offer. `matched` returns a member's matched index; `None` if it has left the shard. Returns the
-    /// members that did not respond: raft must be informed that their snapshots failed.
+    /// Ticks every snapshot transfer. `matched` returns a member's matched index; `None` if it has left the shard.
+    /// Returns the members that did not respond: raft must be informed that their snapshots failed.
     pub(super) fn tick(&mut self, log: &Log, matched: impl Fn(u64) -> Option<u64>) -> Vec<u64> {
         let (mut failed, mut ended) = (Vec::new(), Vec::new());
         for (&to, offer) in &mut self.offers {
@@ -288,7 +288,7 @@ impl Offers {
         }
     }
 
-    /// Drops every offer: only a leader makes them.
+    /// Cancels all pending snapshot transfers, because only a leader sends snapshots.
     pub(super) fn clear(&mut self) {
         self.repairs.clear();
         for to in self.offers.keys().copied().collect::<Vec<_>>() {

@@ -1,7 +1,7 @@
 //! Batches queued commands into log entries, without interpreting them.
 //!
 //! Only a leader proposes: raft-rs would silently forward the proposal to the leader, and the request would never get a
-//! response (trap 15).
+//! response (raft-rs pitfall 15).
 
 use raft::StateRole;
 
@@ -40,7 +40,8 @@ impl RaftReplica {
             return;
         }
         if self.raw.raft.state != StateRole::Leader || self.is_machine_stopped() {
-            // raft-rs would silently forward it to the leader, and the request would get no response (trap 15).
+            // raft-rs would silently forward it to the leader, and the request would get no response (raft-rs pitfall
+            // 15).
             let rejection = Rejection::NotLeader(self.other_leader());
             let rejected = self.queue.drain(..);
             effects.replies.extend(rejected.map(|one| Reply { token: one.token, rejection }));
@@ -89,13 +90,17 @@ impl RaftReplica {
     }
 
     fn propose_entry(&mut self, data: Vec<u8>, tokens: Vec<Token>, effects: &mut Effects) {
-        assert_eq!(self.raw.raft.state, StateRole::Leader, "only a leader proposes (trap 15)");
+        assert_eq!(
+            self.raw.raft.state,
+            StateRole::Leader,
+            "only a leader proposes (raft-rs pitfall 15)"
+        );
         let before = self.raw.raft.raft_log.last_index();
         self.throttle.spend(data.len());
         let context =
             checksum_context(self.shard, before + 1, self.raw.raft.term, EntryKind::Normal, &data);
         if self.raw.propose(context, data).is_err() {
-            // Too much is uncommitted (trap 16). Nothing was appended.
+            // Too much is uncommitted (raft-rs pitfall 16). Nothing was appended.
             assert_eq!(
                 before,
                 self.raw.raft.raft_log.last_index(),

@@ -24,7 +24,7 @@ use super::leader_verification::WAKE_REQUEST;
 use crate::effects::{Effects, RaftMessage};
 use crate::peers::Peers;
 
-const MARK: &[u8] = b"quiesce";
+const QUIESCE_CONTEXT_PREFIX: &[u8] = b"quiesce";
 
 /// Heartbeat context of an offer to quiesce, or of the response that accepts the offer.
 #[derive(Clone, Copy)]
@@ -35,12 +35,15 @@ struct Mark {
 
 impl Mark {
     fn encode(self) -> Vec<u8> {
-        [MARK, &self.boot_counter.to_be_bytes(), &self.round.to_be_bytes()].concat()
+        [QUIESCE_CONTEXT_PREFIX, &self.boot_counter.to_be_bytes(), &self.round.to_be_bytes()]
+            .concat()
     }
 
     /// Removes the mark from a message, so that raft does not take it for the context of a read.
     fn take(message: &mut Message) -> Option<Mark> {
-        let ([boot_counter, round], []) = message.context.strip_prefix(MARK)?.as_chunks() else {
+        let ([boot_counter, round], []) =
+            message.context.strip_prefix(QUIESCE_CONTEXT_PREFIX)?.as_chunks()
+        else {
             return None;
         };
         let (boot_counter, round) = (u64::from_be_bytes(*boot_counter), u64::from_be_bytes(*round));
@@ -65,11 +68,11 @@ pub(super) struct Quiescence {
     idle_ticks: u32,
     /// Leader: true while heartbeats carry an offer to quiesce.
     is_offering: bool,
-    /// Leader: numbers the offers, so that a delayed response accepts no later one.
+    /// Leader: sequence number of the quiesce request, so that stale responses are ignored.
     round: u64,
     /// Leader: the members that accepted, with the boot counters of their nodes.
     accepted_by: BTreeMap<u64, u64>,
-    /// Follower: the boot counter in the offer that it accepted.
+    /// Follower: the boot counter in the quiesce request that it accepted.
     leader_boot_counter: Option<u64>,
     /// Follower: its leader may still consider it quiesced.
     is_wake_request_due: bool,
@@ -133,7 +136,7 @@ impl RaftReplica {
         }
         self.quiescence.idle_ticks = self.quiescence.idle_ticks.saturating_add(1);
         let is_ready = self.quiescence.idle_ticks >= quiesce_ticks && self.is_settled(peers);
-        // Before the offer, which then carries the new start of the log to the followers.
+        // Must precede the quiesce heartbeat, which then carries the new start of the log to the followers.
         let is_truncating = is_ready && self.truncate_soon();
         let (state, is_offering) = (&mut self.quiescence, is_ready && !is_truncating);
         if is_offering && !state.is_offering {
@@ -152,7 +155,7 @@ impl RaftReplica {
         }
     }
 
-    /// Handles offers and their responses before raft steps them. Every other message is activity.
+    /// Handles quiesce requests and their responses before raft steps them. Every other message is activity.
     pub(super) fn observe_message(
         &mut self,
         message: &mut Message,
@@ -256,7 +259,7 @@ impl RaftReplica {
             && self.is_settled(peers)
     }
 
-    /// True if this follower has accepted an offer, and the process that made it is live.
+    /// True if this follower has accepted a quiesce request, and the process that sent it is live.
     fn is_leader_running(&self, peers: &Peers) -> bool {
         self.quiescence.leader_boot_counter.is_some_and(|counter| {
             let leader = self.table.get(&self.raw.raft.leader_id);

@@ -59,7 +59,7 @@ impl RaftReplica {
         effects.reads.extend(replies.map(|(token, why)| ReadResponse { token, result: Err(why) }));
         let leads = self.raw.raft.state == StateRole::Leader;
         if kept.is_empty() || (leads && !self.raw.raft.commit_to_current_term()) {
-            // raft drops a read before the term's first commit (trap 12); it waits here.
+            // raft drops a read before the term's first commit (raft-rs pitfall 12); it waits here.
             self.reads = kept;
             return;
         }

@@ -23,8 +23,8 @@ use super::storage::to_raft_snapshot;
 use crate::effects::{Effects, FetchSnapshot, HardState, InstallSnapshot};
 use ledger_types::{NodeId, ReplicaId};
 
-/// Election timeouts without a leader after which a replica with a stopped state machine campaigns after all. It may be
-/// the only one with the newest entries: the others then wait for its vote, and it would never get theirs.
+/// Number of leaderless election timeouts after which even a replica with a stopped state machine campaigns. If it
+/// alone has the newest entries, it rejects all other candidates, so the election would otherwise deadlock.
 const TIMEOUTS_ALONE: usize = 6;
 /// Election timeouts without progress by any healthy member after which a corrupt leader steps down.
 const TIMEOUTS_STUCK: usize = 8;
@@ -237,7 +237,7 @@ impl RaftReplica {
     /// that has these entries can lead until a healthy one has them too, which then repairs both. Members on full disks
     /// are ignored, since they accept entries from no leader. Returns true if this replica stepped down.
     pub(super) fn step_down_if_stuck(&mut self, full_nodes: &BTreeSet<NodeId>) -> bool {
-        // Right after raft-rs resets its activity flags, there are none.
+        // Right after raft-rs resets its `recent_active` flags, no voter is active and both lookups return `None`.
         let healthy = self.best_voter(false, full_nodes);
         let corrupt = self.best_voter(true, &BTreeSet::new());
         let (Some((healthy, _)), Some((corrupt, _))) = (healthy, corrupt) else { return false };

@@ -88,7 +88,7 @@ impl RaftReplica {
             && repair.phase != Phase::Repairing
         {
             if repair.manifest.id == manifest.id {
-                // Its files are already fetched or in transit.
+                // The snapshot's files are already fetched or in transit.
                 (repair.message, repair.is_repair) = (message, false);
                 return;
             }
@@ -248,7 +248,7 @@ impl RaftReplica {
         self.raw.store().offers.borrow_mut().progress(id, file, offset);
     }
 
-    /// One tick of the offers; failed ones are reported to raft. True if raft has something to do.
+    /// Ticks the snapshot transfers and reports failed ones to raft. Returns true if raft has pending work.
     pub(super) fn tick_offers(&mut self) -> bool {
         if self.raw.store().offers.borrow().is_empty() {
             return false;

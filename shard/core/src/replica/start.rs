@@ -24,7 +24,7 @@ use crate::core_config::CoreConfig;
 use crate::effects::{HardState, ReplicaBoot, Role};
 
 /// The initial hard state. The commit index is raised to the applied index, because it is written without a sync and
-/// may lag (trap 7).
+/// may lag (raft-rs pitfall 7).
 fn durable_hard_state(boot: &ReplicaBoot) -> HardState {
     let commit = boot.hard_state.commit.max(boot.applied);
     assert!(commit <= boot.last_index, "a durable commit index is in the durable log");
@@ -36,8 +36,8 @@ fn first_random(seed: u64, shard: ShardId, replica_id: ReplicaId) -> u64 {
     split_mix(seed) ^ split_mix(shard.0).rotate_left(7) ^ split_mix(!replica_id.0)
 }
 
-/// Every limit and safeguard is set: the library's defaults have none (trap 1), and bytes in flight are bounded only by
-/// messages times their size (trap 22).
+/// Every limit and safeguard is set: the library's defaults have none (raft-rs pitfall 1), and bytes in flight are
+/// bounded only by messages times their size (raft-rs pitfall 22).
 fn raft_config(shard: ShardId, replica_id: ReplicaId, applied: u64, config: &CoreConfig) -> Config {
     Config {
         id: replica_id.0,
@@ -57,7 +57,7 @@ fn raft_config(shard: ShardId, replica_id: ReplicaId, applied: u64, config: &Cor
     }
 }
 
-/// Elections of thousands of shards would flood any log (trap 18).
+/// Elections of thousands of shards would flood any log (raft-rs pitfall 18).
 fn silent_logger() -> slog::Logger {
     slog::Logger::root(slog::Discard, slog::o!())
 }

@@ -7,7 +7,7 @@ use crate::effects::{MemberProgress, Replica, ReplicaStatus, Role};
 
 impl RaftReplica {
     /// The shard's status on this node. Iterates over every follower's progress: call it for changes and slow timers,
-    /// not for ticks (trap 21).
+    /// not for ticks (raft-rs pitfall 21).
     pub(crate) fn status(&self) -> ReplicaStatus {
         let raft = &self.raw.raft;
         let (log, cache) = (&raft.raft_log, &self.raw.store().cache);

@@ -68,7 +68,7 @@ impl Storage for LogStorage {
     }
 
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
-        // raft-rs panics on any other error (trap 10).
+        // raft-rs panics on any other error (raft-rs pitfall 10).
         let unavailable = || raft::Error::from(StorageError::SnapshotTemporarilyUnavailable);
         let index_min = request_index.max(self.cache.first_index() - 1);
         let manifest =

@@ -366,7 +366,7 @@ fn corrupt_replica_ignores_leadership_transfer() {
         let mut replica = replica();
         report(&mut replica, 2, MessageType::MsgHeartbeat, |_| {});
         if is_corrupt {
-            // It still applies entries, and could be elected.
+            // The replica still applies entries, and could be elected.
             replica.corrupt(false);
         }
         report(&mut replica, 2, MessageType::MsgTimeoutNow, |_| {});

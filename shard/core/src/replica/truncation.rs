@@ -54,10 +54,11 @@ impl RaftReplica {
         is_due
     }
 
-    /// Schedules the deletion of all unneeded entries in this step, however few, because a quiesced log does not age.
-    /// Returns true if there are any.
+    /// Schedules the deletion of all unneeded entries in this step, regardless of their number, because a quiesced log
+    /// does not age. Returns true if there are any.
     pub(super) fn truncate_soon(&mut self) -> bool {
-        let is_due = self.unneeded().min(self.applied) >= self.raw.store().cache.first_index();
+        let is_due =
+            self.truncatable_index().min(self.applied) >= self.raw.store().cache.first_index();
         if is_due {
             (self.ticks_since_truncation, self.is_log_sample_due) = (AGE_TICKS, true);
         }
@@ -76,7 +77,7 @@ impl RaftReplica {
         self.log_sample = LogSample { last_index, applied: self.applied, bytes };
         // Entries needed for a snapshot in transfer are bounded by its timeout and by write throttling.
         let over_cap = self.over_cap(1).min(self.raw.store().offers.borrow().lowest_floor());
-        let wanted = self.unneeded().max(over_cap).min(self.applied);
+        let wanted = self.truncatable_index().max(over_cap).min(self.applied);
         if wanted <= begins {
             return;
         }
@@ -124,7 +125,7 @@ impl RaftReplica {
     }
 
     /// The index up to which no member needs the log. A leader knows it; followers get it from their leader.
-    fn unneeded(&self) -> u64 {
+    fn truncatable_index(&self) -> u64 {
         if self.raw.raft.state != StateRole::Leader {
             return self.leader_log_floor;
         }

@@ -17,7 +17,7 @@ use crate::effects::{Now, RaftMessage};
 use crate::entry::{CHECKSUM_DIFFERS, EntryKind, entry_checksum};
 use crate::rejected_message::MessageFault;
 
-/// Maximum rate of terms and entries of a shard per millisecond, as a power of two.
+/// Upper bound on the growth of a shard's Raft term and log index per millisecond, as a base-2 logarithm.
 const GROWTH_PER_MS_LOG2: u32 = 16;
 /// Numbers up to this are always accepted, however early the clock.
 const ALWAYS_ACCEPTED_MAX: u64 = 1 << 32;
@@ -74,7 +74,7 @@ impl RaftReplica {
         if !from_them || !is_accepted(kind) || !is_well_formed(&decoded, term_and_index_max(now)) {
             return Err(MessageFault::Malformed);
         }
-        // Raft itself accepts any sender and any receiver (trap 23).
+        // Raft itself accepts any sender and any receiver (raft-rs pitfall 23).
         match self.table.get(&decoded.from).copied() {
             Some(node) if node == from => {}
             Some(_) => return Err(MessageFault::Sender),
@@ -88,9 +88,9 @@ impl RaftReplica {
         }
         let last_index = self.raw.raft.raft_log.last_index();
         let is_beyond_log = match kind {
-            // The sender assumes that we acknowledged entries that we do not have. raft-rs would panic (trap 8), so
-            // drop the message. A leader of an earlier term must still get a response, because only the later term in
-            // it makes that leader step down.
+            // The sender assumes that we acknowledged entries that we do not have. raft-rs would panic (raft-rs pitfall
+            // 8), so drop the message. A leader of an earlier term must still get a response, because only the later
+            // term in it makes that leader step down.
             MessageType::MsgHeartbeat => {
                 decoded.term >= self.raw.raft.term && decoded.commit > last_index
             }
@@ -148,7 +148,7 @@ impl RaftReplica {
     }
 }
 
-/// Rejects messages that only this replica itself may step, and forwarded proposals (trap 15).
+/// Rejects messages that only this replica itself may step, and forwarded proposals (raft-rs pitfall 15).
 fn is_accepted(kind: MessageType) -> bool {
     !matches!(
         kind,
@@ -168,7 +168,7 @@ fn is_well_formed(message: &Message, term_and_index_max: u64) -> bool {
     let terms = [message.term, message.log_term, message.commit_term, snapshot.term];
     let places = [message.index, message.commit, message.reject_hint, message.request_snapshot];
     let mut counted = terms.iter().chain(&places).chain([&snapshot.index]);
-    // The getter would panic on an unknown type (trap 24).
+    // The getter would panic on an unknown type (raft-rs pitfall 24).
     let is_known = |entry: &eraftpb::Entry| EntryType::from_i32(entry.entry_type).is_some();
     if counted.any(|&number| number > term_and_index_max) || !message.entries.iter().all(is_known) {
         return false;
@@ -177,7 +177,7 @@ fn is_well_formed(message: &Message, term_and_index_max: u64) -> bool {
         // With a term it could not be forwarded to the leader.
         MessageType::MsgReadIndex => message.term == 0 && message.entries.len() == 1,
         MessageType::MsgReadIndexResp => message.term != 0 && message.entries.len() == 1,
-        // Raft treats an index beyond its log as one of term 0, and would accept the message (trap 25).
+        // Raft treats an index beyond its log as one of term 0, and would accept the message (raft-rs pitfall 25).
         MessageType::MsgAppend => {
             let is_placed = (message.log_term == 0) == (message.index == 0);
             message.term != 0 && is_placed && are_entries_consecutive(message)

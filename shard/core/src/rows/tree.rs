@@ -56,7 +56,7 @@ pub fn retired_page_range(vault: VaultRef, retired_height: u64) -> (Vec<u8>, Vec
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[allow(missing_docs, reason = "fields are named after what they hold")]
 pub enum TreeRow {
-    /// The anchor of a flush.
+    /// The state tree root persisted by a flush.
     Anchor { height: u64 },
     Page {
         id: u64,

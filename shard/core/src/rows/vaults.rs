@@ -176,7 +176,7 @@ impl VaultRow {
     /// Describes the first inconsistency within the row, or returns `None` if it is valid. Rows come from disk and from
     /// other nodes, and the state machine relies on this check. Does not apply to purged vaults, whose floors are above
     /// the tip.
-    pub fn contradiction(&self) -> Option<&'static str> {
+    pub fn find_inconsistency(&self) -> Option<&'static str> {
         let rules = [
             (
                 self.log_size.checked_sub(1) == Some(self.height),
@@ -344,7 +344,7 @@ impl OwnedRow {
         Ok(OwnedRow { owner_epoch, state })
     }
 
-    /// True if the shard has adopted the vault but `row` is still that of an earlier owner. Both rows change together,
+    /// True if the shard has adopted the vault but `row` still has a stale owner epoch. Both rows change together,
     /// so the updated vault row was lost.
     pub fn is_after(&self, row: &VaultRow) -> bool {
         self.state == OwnedState::Active && row.owner_epoch < self.owner_epoch

@@ -460,7 +460,7 @@ fn verify_rejects_malformed_history_and_sessions() {
     let history =
         |change: &dyn Fn(&mut Row)| whole.change(Family::History, |rows| change(&mut rows[0]));
     found!(history(&|(_, value)| value.truncate(92)), Unreadable);
-    // A record that is not older than its replacement.
+    // Corrupt a history record's height so that it is not below that of the version that superseded it.
     found!(history(&|(_, value)| value[9..17].fill(0xff)), Record);
     let sessions =
         |change: &dyn Fn(&mut Row)| whole.change(Family::Sessions, |rows| change(&mut rows[0]));

@@ -233,7 +233,7 @@ fn create_reports_corruption_if_vault_row_has_earlier_owner() {
     let source = source();
     let vault = VAULTS[0];
     let row = stored_row(&source, vault);
-    // The shard has adopted the vault, and the row is from before that.
+    // The shard has adopted the vault, but the row predates the adoption.
     let line = OwnedRow { owner_epoch: row.owner_epoch.next(), state: OwnedState::Active };
     let earlier = VaultRow { owner: OTHER, ..row };
     let mut batch = source.store.batch(0);

@@ -129,7 +129,7 @@ mod tests {
     /// The socket writes after these frames and a number of idle polls, and the bytes that are still charged.
     fn written(budget_bytes: u64, frames: &[&[u8]], polls: u8) -> (Vec<Vec<u8>>, u64) {
         let (caller, charged) = lone_caller(budget_bytes);
-        let mut buffer = WriteBuffer::new(caller.hold_unchecked(Side::Client, 0));
+        let mut buffer = WriteBuffer::new(caller.force_charge(Side::Client, 0));
         let (mut stream, context) = (Writes::default(), &mut Context::from_waker(Waker::noop()));
         for frame in frames {
             let accepted = buffer.poll_write(&mut stream, context, &[IoSlice::new(frame)]);

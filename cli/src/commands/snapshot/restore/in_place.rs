@@ -136,7 +136,7 @@ async fn changed_since(client: &Client, vault: &VaultSummary) -> Result<Content,
                 return Err(other());
             }
             if next > last {
-                content.apply(decoded(&block)?, |_| true);
+                content.apply(decode_block(&block)?, |_| true);
             }
             next += 1;
         }
@@ -144,7 +144,7 @@ async fn changed_since(client: &Client, vault: &VaultSummary) -> Result<Content,
     Ok(content)
 }
 
-fn decoded(block: &BlockBytes) -> Result<SavedBlock, Failure> {
+fn decode_block(block: &BlockBytes) -> Result<SavedBlock, Failure> {
     let malformed = |error| Failure::rejected(format!("a node sent a malformed block: {error}"));
     let transactions = block.transactions.iter().map(|bytes| Transaction::decode(bytes));
     Ok(SavedBlock {

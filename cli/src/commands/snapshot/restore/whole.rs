@@ -128,7 +128,7 @@ async fn check_target(client: &Client, manifest: &Manifest) -> Result<(), Failur
         for vault in its.filter(|one| one.metadata.vault == 0) {
             // The vault exists, so this request is a no-op.
             let (metadata, number) =
-                (to_restore(&vault.metadata, manifest), vault.metadata.vault_ref());
+                (restore_request(&vault.metadata, manifest), vault.metadata.vault_ref());
             client.restore_vault(number, metadata).await.map_err(of_other_data)?;
             let reached = client.restore_blocks(number, Vec::new(), None).await?;
             if reached.finished {
@@ -142,7 +142,7 @@ async fn check_target(client: &Client, manifest: &Manifest) -> Result<(), Failur
     Ok(())
 }
 
-fn to_restore(metadata: &VaultMetadata, manifest: &Manifest) -> RestoreVaultRequest {
+fn restore_request(metadata: &VaultMetadata, manifest: &Manifest) -> RestoreVaultRequest {
     RestoreVaultRequest {
         name: metadata.name.clone(),
         retention_blocks: metadata.retention_blocks,
@@ -245,7 +245,8 @@ impl Restore<'_> {
 
     async fn begin(&mut self, metadata: &VaultMetadata) -> Result<(), Failure> {
         let vault = metadata.vault_ref();
-        let is_new = self.client.restore_vault(vault, to_restore(metadata, self.manifest)).await?;
+        let is_new =
+            self.client.restore_vault(vault, restore_request(metadata, self.manifest)).await?;
         let known = match is_new {
             true => 0,
             false => {

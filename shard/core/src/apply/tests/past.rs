@@ -283,7 +283,7 @@ fn tree_rows(rows: &MemoryRows) -> Vec<TreeRow> {
     keys.map(|row| row.expect("a row of the tree family")).collect()
 }
 
-/// The pages reachable from an anchor.
+/// The pages reachable from a flushed tree root.
 fn reach(rows: &BTreeMap<(u64, u64), Vec<u8>>, anchor: &TreeAnchor) -> BTreeSet<(u64, u64)> {
     let mut reached = BTreeSet::new();
     let mut waiting: Vec<_> = anchor.root_page.into_iter().collect();

@@ -79,7 +79,7 @@ impl Node {
         ReleasedTip { height: row.height, block_hash: row.block_hash }
     }
 
-    fn line(&self, shard: ShardId) -> (u64, OwnedState) {
+    fn ownership_row(&self, shard: ShardId) -> (u64, OwnedState) {
         let line = self.machine.rows.get(Family::Vaults, &owned_row_key(shard, vault())).unwrap();
         let line = OwnedRow::decode(&line.expect("the shard has had the vault")).unwrap();
         (line.owner_epoch.0, line.state)
@@ -133,7 +133,7 @@ fn vault_move_preserves_chain_keys_sequences_and_proofs() {
             assert_eq!(node.write(next, late_epoch, &late), wrong_shard(epoch));
         }
         assert_eq!(node.command(next, release(epoch - 1)), CommandResult::VaultReleased);
-        assert_eq!((node.line(owner), node.line(next)), {
+        assert_eq!((node.ownership_row(owner), node.ownership_row(next)), {
             ((epoch, OwnedState::Active), (epoch, OwnedState::Released))
         });
         // A retry of the first write returns the original result.
@@ -221,7 +221,7 @@ fn replica_that_missed_release_readopts_only_after_applying_it() {
     assert_eq!(node.command(SHARD, back.clone()), wrong_shard(1));
     assert_eq!(node.command(SHARD, release(1)), CommandResult::VaultReleased);
     assert_eq!(node.command(SHARD, back), CommandResult::VaultAdopted);
-    assert_eq!(node.line(SHARD), (3, OwnedState::Active));
+    assert_eq!(node.ownership_row(SHARD), (3, OwnedState::Active));
 }
 
 /// A view in which some rows are unreadable.

@@ -10,7 +10,7 @@ use crate::replica::tests::{table, to_first};
 use crate::{CoreConfig, NodeCore};
 
 const SHARD: ShardId = ShardId(1);
-/// So short that raft's own timers are over long before the embargo.
+/// Tick interval, short enough that raft's timers expire long before the vote embargo.
 const TICK_MS: u64 = 5;
 /// The first term that has a leader.
 const TERM: u64 = ReplicaBoot::FIRST.1 + 1;
@@ -225,7 +225,7 @@ fn membership_change_ends_the_lease_and_that_of_the_outstanding_round() {
 fn lease_ends_with_term_role_replica_or_intact_state() {
     let ends: [fn(&mut TestNode); 4] = [
         |node| node.receive(MessageType::MsgHeartbeat, |message| message.term = TERM + 1),
-        // It steps down for lack of a quorum, long before the lease expires.
+        // The leader steps down for lack of a quorum, long before the lease expires.
         |node| node.wait(25 * TICK_MS),
         |node| node.step(Input::Stop { shard: SHARD, replica_id: ReplicaId(1) }),
         |node| {

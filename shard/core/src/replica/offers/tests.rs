@@ -1,4 +1,4 @@
-//! Offers over time: the entries after a snapshot stay in the log until its receiver has them.
+//! Tests of snapshot transfers: the entries after a snapshot stay in the log until its receiver has them.
 
 use super::*;
 use crate::effects::{ConfState, Replica};
@@ -108,7 +108,7 @@ fn offer_awaited_by_raft_outlives_the_repair() {
     assert!(offers.is_empty());
 }
 
-/// Ticks until the offer is dropped, with a receiver that reports every ten ticks that it is alive.
+/// Ticks until the snapshot transfer is canceled, with a receiver that reports every ten ticks that it is alive.
 fn ticks_until_given_up(mut offers: Offers, log_bytes: u64) -> u64 {
     for tick in 0.. {
         if tick % 10 == 0 {
