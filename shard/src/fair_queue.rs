@@ -16,8 +16,9 @@ use std::sync::Arc;
 use ledger_types::{ShardId, VaultRef};
 use parking_lot::Mutex;
 
-/// Work that one vault may have in flight, in units of `CheckedCommand::cost`: about ten milliseconds of apply.
-const VAULT_WINDOW: u64 = 512;
+/// Work that one vault may have in flight, in units of `CheckedCommand::cost`: five to fifteen milliseconds of
+/// apply. With 512, the p99 latency of a neighbor exceeded 100 ms (decision 0078).
+const VAULT_WINDOW: u64 = 320;
 /// Work in flight above which a shard admits nothing more.
 const SHARD_WINDOW: u64 = 4 * VAULT_WINDOW;
 
@@ -54,7 +55,7 @@ struct VaultWindow<T> {
 }
 
 impl<T> VaultWindow<T> {
-    fn has_room(&self, cost: u64) -> bool {
+    fn has_capacity(&self, cost: u64) -> bool {
         self.in_flight == 0 || self.in_flight + cost <= VAULT_WINDOW
     }
 
@@ -77,7 +78,8 @@ impl<T> ShardWindow<T> {
         while self.in_flight < SHARD_WINDOW && blocked < self.turns.len() {
             let Some(vault) = self.turns.pop_front() else { break };
             let window = self.vaults.get_mut(&vault).expect("a vault with a turn has a window");
-            let fits = window.queued.front().is_some_and(|next| window.has_room(next.claim.cost));
+            let fits =
+                window.queued.front().is_some_and(|next| window.has_capacity(next.claim.cost));
             match window.queued.pop_front_if(|_| fits) {
                 Some(Queued { claim, proposal, .. }) => {
                     window.in_flight += claim.cost;

@@ -88,9 +88,9 @@ impl Default for CoreConfig {
 /// the tree settings are per node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ApplyConfig {
-    /// Blocks after which a vault's tree pages are written.
+    /// Flush interval of a vault's state tree, in blocks.
     pub tree_flush_blocks: u64,
-    /// Estimated bytes of changed pages after which a vault's tree pages are written.
+    /// Estimated size of dirty pages, in bytes, that triggers a flush of a vault's state tree.
     pub tree_flush_bytes: u64,
     /// Memory for vault states and trees, in bytes.
     pub tree_cache_bytes: usize,
@@ -109,8 +109,8 @@ impl Default for ApplyConfig {
     fn default() -> ApplyConfig {
         ApplyConfig {
             tree_flush_blocks: 256,
-            // Other vaults wait for a flush; this is about 7,000 keys.
-            tree_flush_bytes: 2 * 1024 * 1024,
+            // Other vaults wait for a flush; this is about 1,700 keys.
+            tree_flush_bytes: 512 * 1024,
             tree_cache_bytes: 64 * 1024 * 1024,
             session_retention_ns: 3600 * 1_000_000_000,
             // At ten thousand writes a second on one vault, well above the longest deadline.
