@@ -25,7 +25,7 @@ pub enum WriteError {
     /// A block cannot be decoded, or its transactions do not match its header.
     #[error("malformed block: {0}")]
     MalformedBlock(#[from] DecodeError),
-    /// The blocks are not the ones that the cluster signed.
+    /// The blocks do not match the checkpoint that the cluster signed.
     #[error(transparent)]
     Chain(#[from] ChainError),
 }
@@ -42,7 +42,7 @@ pub enum ReadError {
     /// An entry is missing, malformed or out of order.
     #[error("snapshot is corrupt: {0}")]
     Corrupt(String),
-    /// The blocks are not the ones that the cluster signed.
+    /// The blocks do not match the checkpoint that the cluster signed.
     #[error("snapshot is corrupt: {0}")]
     Chain(#[from] ChainError),
     /// A proof failed verification.

@@ -172,7 +172,7 @@ impl<R: Read> Files<'_, R> {
                 take(part)
             };
             vaults.extend(self.vault(&bundle, &mut largest_blocks, &mut follow)?);
-            // `_system` comes first.
+            // The first vault of a snapshot is `_system`.
             if lineage.take().is_some_and(|lineage| !lineage.is_proved()) {
                 return Err(ReadError::Untrusted);
             }
@@ -290,7 +290,7 @@ fn tip_values(
     })
 }
 
-/// Like `tip_values`, for a proof of exactly these `_system` entities.
+/// Verifies a saved proof of exactly these `_system` entities and returns their values. Freshness is not checked.
 fn proved_entities(
     proof: &[u8],
     bundle: &TrustBundle,

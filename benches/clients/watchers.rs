@@ -11,7 +11,7 @@ const VAULTS: usize = 16;
 /// How long CPU time is measured.
 const TIME: Duration = Duration::from_secs(30);
 /// Delay before a measurement, so that startup work can finish.
-const CALM: Duration = Duration::from_secs(5);
+const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 pub(crate) async fn measure(
     client: &Client,
@@ -23,8 +23,8 @@ pub(crate) async fn measure(
     for _ in 0..VAULTS {
         vaults.push(client.create_vault(namespace).await?.0);
     }
-    tokio::time::sleep(CALM).await;
-    let before = share(processes).await?;
+    tokio::time::sleep(SETTLE_TIME).await;
+    let before = cpu_utilization(processes).await?;
     let mut watches = tokio::task::JoinSet::new();
     let (reported, mut began) = tokio::sync::mpsc::channel(count.max(1));
     for number in 0..count {
@@ -51,8 +51,8 @@ pub(crate) async fn measure(
             Some(ended) = watches.join_next() => return Err(ended?.into()),
         }
     }
-    tokio::time::sleep(CALM).await;
-    let with = share(processes).await?;
+    tokio::time::sleep(SETTLE_TIME).await;
+    let with = cpu_utilization(processes).await?;
     if watches.len() != count {
         return Err(format!("only {} of {count} watches are still running", watches.len()).into());
     }
@@ -63,7 +63,7 @@ pub(crate) async fn measure(
 }
 
 /// CPU usage of these processes together, as a fraction of one core.
-async fn share(processes: &[u32]) -> Result<f64, Failure> {
+async fn cpu_utilization(processes: &[u32]) -> Result<f64, Failure> {
     let (before, began) = (cpu(processes)?, Instant::now());
     tokio::time::sleep(TIME).await;
     Ok((cpu(processes)? - before).as_secs_f64() / began.elapsed().as_secs_f64())

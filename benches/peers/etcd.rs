@@ -159,7 +159,7 @@ impl Session for EtcdSession {
                 Reply::Exists(!self.range(key, String::new()).await?.is_empty())
             }
             Action::List { resource } => {
-                // In ASCII, `$` follows `#`.
+                // `$` follows `#` in ASCII, so it is the exclusive end of the prefix range.
                 let [start, end] = ["#", "$"].map(|last| prefixed(vault, &resource) + last);
                 Reply::Items(self.range(start, end).await?.len())
             }

@@ -38,7 +38,7 @@ pub(crate) struct LedgerSession {
     vaults: Arc<[VaultRef]>,
     /// For each vault, the index of its leader at the start.
     leaders: Arc<[usize]>,
-    /// One to each node, for the SDK's calls.
+    /// One connection to each node, for calls in the SDK's format.
     connections: Vec<Connection>,
 }
 
@@ -46,7 +46,7 @@ pub(crate) struct LedgerSession {
 pub(crate) fn inherited_settings() -> Vec<(String, String)> {
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    // These configure the build, not the node.
+    // These variables configure the build, not the node.
     let is_for_build =
         |name: &str| matches!(name, "LEDGER_PROGRESS_FD" | "LEDGER_CXX" | "LEDGER_ROCKSDB_CACHE");
     variables.filter(|(name, _)| name.starts_with("LEDGER_") && !is_for_build(name)).collect()

@@ -52,17 +52,17 @@ pub(crate) struct Unused {
 pub(crate) struct Invocation<'a> {
     /// Full name of the command, such as `vault create`.
     pub(crate) command: &'a str,
-    /// The matches of that command, which include the global options.
+    /// The clap matches of the subcommand, including the global options.
     pub(crate) matches: &'a ArgMatches,
 }
 
 impl Invocation<'_> {
-    /// The first option for which the command must be rejected.
+    /// Returns the first inapplicable option that makes the command line invalid.
     pub(crate) fn rejected(&self) -> Option<Unused> {
         self.global_option().or_else(|| self.mode_option()).or_else(|| self.workload_option())
     }
 
-    /// The options to warn about.
+    /// Returns the options that have no effect and only cause a warning.
     pub(crate) fn superfluous(&self) -> impl Iterator<Item = Unused> {
         let is_offline = self.is(OFFLINE);
         let has_no_state = is_offline && self.command != "verify";

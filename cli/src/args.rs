@@ -141,7 +141,7 @@ pub(crate) struct RelationshipParts {
 }
 
 impl RelationshipParts {
-    /// The relationships in `whole`, followed by the one given in parts.
+    /// Returns the relationships in `whole`, followed by the one from `--resource`, `--relation` and `--subject`.
     pub(crate) fn after(&self, whole: &[Relationship]) -> Vec<Relationship> {
         whole.iter().cloned().chain(self.relationship()).collect()
     }

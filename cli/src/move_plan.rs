@@ -63,7 +63,7 @@ fn move_text(one: &v1::PlannedMove) -> String {
     }
 }
 
-/// `41 moves, 38.0 GiB, about 40 min`.
+/// Summarizes a move plan, for example `41 moves, 38.0 GiB, about 40 min`.
 fn summary(plan: &v1::MovePlan) -> String {
     if plan.moves_count == 0 {
         return "nothing to move".to_owned();

@@ -10,9 +10,9 @@ use crate::failure::Failure;
 pub(crate) enum NamespaceChoice<'a> {
     /// A namespace given explicitly by ID, such as `id:9`.
     Id(NamespaceId),
-    /// `name:9`, or anything that is not a number.
+    /// A namespace given by name: `name:9`, or any text that is not a number.
     Name(&'a str),
-    /// `9`, which may be the ID of one namespace and the name of another.
+    /// A bare number such as `9`, which may be the ID of one namespace and the name of another.
     Either(NamespaceId),
 }
 
@@ -66,7 +66,7 @@ pub(crate) fn show(relationship: &Relationship) -> String {
     relationship_text(&relationship.resource, &relationship.relation, &relationship.subject)
 }
 
-/// Like `show`, for a relationship given in parts.
+/// Formats a relationship from its resource, relation and subject.
 pub(crate) fn relationship_text(resource: &str, relation: &str, subject: &str) -> String {
     format!("{resource}#{relation}@{subject}")
 }

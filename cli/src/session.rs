@@ -61,7 +61,7 @@ pub(crate) async fn open(
     Ok((client, VaultRef { namespace, vault: VaultId(choice.vault) }))
 }
 
-/// Like `open`, for a command that modifies the vault.
+/// Connects and resolves the vault, for a command that modifies it.
 pub(crate) async fn open_to_change(
     global: &GlobalOptions,
     choice: &VaultChoice,
@@ -99,7 +99,7 @@ pub(crate) async fn namespace(client: &Client, text: &str) -> Result<NamespaceId
     }
 }
 
-/// Like `namespace`, for a command that modifies data. Also fails if name lookup is unavailable.
+/// Resolves a namespace argument for a command that modifies data. Fails if name lookup is unavailable.
 pub(crate) async fn namespace_to_change(
     client: &Client,
     text: &str,

@@ -61,7 +61,7 @@ pub(crate) struct Namespace {
 
 /// Why a namespace argument was not resolved.
 pub(crate) enum ResolveError {
-    /// The lookup failed, or its proof did.
+    /// The namespace lookup failed, or its proof failed verification.
     Lookup(ClientError),
     /// The argument is ambiguous, or the caller is not authorized to resolve it.
     Argument(Failure),
@@ -175,7 +175,7 @@ pub(crate) struct Provenance {
     verified: bool,
 }
 
-/// `2/1`, or `2/1 (namespace "acme")` with a proved name.
+/// Formats the vault as `2/1`, or as `2/1 (namespace "acme")` if the namespace name was proved.
 pub(crate) fn vault_text(vault: VaultRef, namespace_name: Option<&str>) -> String {
     match namespace_name {
         Some(name) => format!("{vault} (namespace {})", quoted(name)),

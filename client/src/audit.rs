@@ -62,7 +62,7 @@ pub struct Audit {
 pub struct Progress {
     /// Blocks replayed.
     pub blocks: u64,
-    /// Blocks in the checkpoint.
+    /// Total number of blocks to replay: the size of the checkpoint.
     pub of: u64,
 }
 
@@ -157,7 +157,7 @@ impl Audit {
             let mut attempt = Attempt::new(self.vault);
             if let Err(error) = self.read_on(&mut attempt, &member, of, reported).await {
                 self.note(Some(&member.name), &error);
-                // The attempt's findings count only if no other replica gets further.
+                // Findings of a failed attempt are reported only if no other replica serves a longer chain.
                 if attempt.findings.is_empty() {
                     continue;
                 }
@@ -303,7 +303,7 @@ impl Audit {
         if !self.findings.is_empty() {
             return AuditOutcome::Tampered;
         }
-        // A run that was dropped before it finished has released its chain.
+        // A cancelled run has dropped its replayed chain, so the audit is inconclusive.
         let is_whole = self.is_signed && self.checkpoint.is_some() && self.accepted.is_some();
         match (is_whole, self.blockers.is_empty()) {
             (false, _) => AuditOutcome::Unavailable,
@@ -342,7 +342,7 @@ impl Audit {
         &self.signers
     }
 
-    /// Blocks, transactions, operations and keys replayed, and the state root after them.
+    /// Returns the totals of replayed blocks, transactions, operations and keys, and the resulting state root.
     pub fn replayed(&mut self) -> ReplaySummary {
         let Some((attempt, _)) = &mut self.accepted else { return ReplaySummary::default() };
         let replay = &mut attempt.replay;
@@ -372,7 +372,7 @@ impl Audit {
         &self.findings
     }
 
-    /// The checks that could not run in the last run.
+    /// Returns the errors that prevented checks in the last run.
     pub fn blockers(&self) -> &[Blocker] {
         &self.blockers
     }

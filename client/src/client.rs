@@ -104,7 +104,7 @@ impl Client {
         Ok(self.transport.call_encoded(method, kind, request).await?.reply)
     }
 
-    /// Status of any node and its first shards. The client learns nodes and leaders from it.
+    /// Fetches the status of any node, with the first page of its shards. Also updates the known nodes and leaders.
     pub async fn status(&self) -> Result<v1::GetStatusResponse, ClientError> {
         let request = v1::GetStatusRequest::default();
         let status = self.transport.call(method::GET_STATUS, None, &request).await?;
@@ -127,13 +127,13 @@ impl Client {
         Ok(status)
     }
 
-    /// The members of the cluster according to any node.
+    /// Fetches the cluster membership from any node.
     pub async fn cluster_info(&self) -> Result<v1::GetClusterInfoResponse, ClientError> {
         let request = v1::GetClusterInfoRequest {};
         self.transport.call(method::GET_CLUSTER_INFO, None, &request).await
     }
 
-    /// Version, limits and features of any node.
+    /// Fetches the version, limits and features of any node.
     pub async fn server_info(&self) -> Result<v1::GetServerInfoResponse, ClientError> {
         self.transport.call(method::GET_SERVER_INFO, None, &v1::GetServerInfoRequest {}).await
     }

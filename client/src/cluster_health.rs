@@ -127,7 +127,7 @@ impl ClusterHealth {
         ClusterHealth { nodes, shards }
     }
 
-    /// The node with this name.
+    /// Looks up a node by name.
     pub fn node(&self, name: &str) -> Option<&NodeHealth> {
         self.nodes.iter().find(|node| node.name == name)
     }
@@ -248,7 +248,7 @@ impl ClusterHealth {
         findings
     }
 
-    /// The problems of the selected shards, with equal ones merged.
+    /// Describes the problems of the selected shards, merging identical ones.
     fn shard_problems(&self, is_selected: fn(&ShardHealth) -> bool) -> Vec<String> {
         let mut by_problem: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
         for shard in self.shards.iter().filter(|shard| is_selected(shard)) {
@@ -333,7 +333,7 @@ fn nodes(statuses: &[&v1::GetStatusResponse]) -> Vec<NodeHealth> {
         }
     }
     let mut nodes: Vec<NodeHealth> = nodes.into_values().chain(outsiders).collect();
-    // Names are ordinals in most clusters: 10 comes after 9.
+    // Most node names are ordinals, so sort numerically: 10 comes after 9.
     nodes.sort_by_key(|node| (node.name.parse::<u64>().unwrap_or(u64::MAX), node.name.clone()));
     nodes
 }
@@ -377,7 +377,7 @@ mod tests {
         let alone = "No fault tolerance: stopping a node makes its shards unavailable.";
         let (code, output) = headline(1, &[], &[&[1], &[1]]);
         assert!(code == 0 && output.ends_with(alone), "{output}");
-        // Shard 1 has lost its quorum; `_system` and shard 2 have theirs.
+        // Shard 1 has lost its quorum; `_system` and shard 2 still have a quorum.
         let five: &[&[u64]] = &[&[1, 2, 3, 4, 5], &[1, 4, 5], &[1, 2, 3]];
         let lost = "DEGRADED: 1 of 2 shards has no quorum, 3 vaults do not accept writes. Do not stop a node.";
         assert_eq!(headline(5, &[4, 5], five), (11, lost.to_owned()));
@@ -433,7 +433,7 @@ mod tests {
     }
 
     /// Exit code and headline for three nodes and one data shard, after applying `change` to the responses of `nodes`.
-    fn changed(nodes: &[usize], change: impl Fn(&mut v1::GetStatusResponse)) -> (u8, String) {
+    fn health_after(nodes: &[usize], change: impl Fn(&mut v1::GetStatusResponse)) -> (u8, String) {
         let mut all = replies(3, &[], &[&[1, 2, 3], &[1, 2, 3]]);
         nodes.iter().for_each(|node| change(all[*node].status.as_mut().unwrap()));
         let health = ClusterHealth::of(&all);
@@ -454,10 +454,10 @@ mod tests {
     #[test]
     fn disk_space_is_outage_only_when_writes_fail() {
         use v1::DiskLevel::{Full, Low};
-        assert_reported(changed(&[2], disk(Low)), 10, "node 2 is low on disk space");
-        assert_reported(changed(&[2], disk(Full)), 10, "2 shards: the disk is full on node 2");
-        assert_reported(changed(&[1, 2], disk(Low)), 11, "disk space is low on nodes 1 and 2");
-        assert_reported(changed(&[0], disk(Full)), 11, "disk space is low on node 0");
+        assert_reported(health_after(&[2], disk(Low)), 10, "node 2 is low on disk space");
+        assert_reported(health_after(&[2], disk(Full)), 10, "2 shards: the disk is full on node 2");
+        assert_reported(health_after(&[1, 2], disk(Low)), 11, "disk space is low on nodes 1 and 2");
+        assert_reported(health_after(&[0], disk(Full)), 11, "disk space is low on node 0");
         let with_node_down = |level| {
             let mut all = replies(3, &[3], &[&[1, 2, 3]]);
             disk(level)(all[1].status.as_mut().unwrap());
@@ -468,40 +468,41 @@ mod tests {
 
     #[test]
     fn outage_is_reported_despite_running_quorum() {
-        let partitioned = changed(&[0, 1, 2], |status| {
+        let partitioned = health_after(&[0, 1, 2], |status| {
             (status.groups[1].leader_node_id, status.groups[1].is_leaderless) = (0, true);
         });
         assert_reported(partitioned, 11, "shard 1: no leader is elected on nodes 0, 1 and 2");
-        let stopped = changed(&[0], |status| status.groups[1].is_stopped = true);
+        let stopped = health_after(&[0], |status| status.groups[1].is_stopped = true);
         assert_reported(stopped, 11, "shard 1: replica is corrupt and stopped on node 0");
-        let diverged = changed(&[0], |status| status.groups[1].diverged_vaults = 1);
+        let diverged = health_after(&[0], |status| status.groups[1].diverged_vaults = 1);
         assert_reported(diverged, 11, "on the leader, node 0, 1 vault does not accept writes");
-        let stalled = changed(&[1], |status| status.shards[1].stalled_vaults = 2);
+        let stalled = health_after(&[1], |status| status.shards[1].stalled_vaults = 2);
         assert_reported(
             stalled,
             11,
             "shard 1: a vault move is stalled, 2 vaults do not accept writes",
         );
-        let recovering = changed(&[1], |status| status.shards[1].is_recovering = true);
+        let recovering = health_after(&[1], |status| status.shards[1].is_recovering = true);
         assert_reported(recovering, 11, "until the quorum recovery ends, 3 vaults");
-        let all_in = |state| changed(&[0, 1, 2], |one| one.node.as_mut().unwrap().set_state(state));
+        let all_in =
+            |state| health_after(&[0, 1, 2], |one| one.node.as_mut().unwrap().set_state(state));
         assert_reported(all_in(v1::NodeState::Draining), 11, "2 shards: shutting down on nodes");
         assert_reported(all_in(v1::NodeState::NoQuorum), 11, "shard 0: no quorum is reachable");
     }
 
     #[test]
     fn unhealthy_voter_degrades_shard() {
-        let lagging = changed(&[2], |status| status.groups[1].is_lagging = true);
+        let lagging = health_after(&[2], |status| status.groups[1].is_lagging = true);
         assert_reported(lagging, 10, "shard 1: the replica is lagging on node 2");
-        let corrupt = changed(&[2], |status| {
+        let corrupt = health_after(&[2], |status| {
             status.node.as_mut().unwrap().store_corruption = "checksum mismatch".to_owned();
         });
         assert_reported(corrupt, 10, "the store is corrupt and awaits replacement on node 2");
-        let cut_off = changed(&[2], |status| status.groups[1].is_leaderless = true);
+        let cut_off = health_after(&[2], |status| status.groups[1].is_leaderless = true);
         assert_reported(cut_off, 10, "shard 1: no contact with the leader on node 2");
-        let diverged = changed(&[2], |status| status.groups[1].diverged_vaults = 1);
+        let diverged = health_after(&[2], |status| status.groups[1].diverged_vaults = 1);
         assert_reported(diverged, 10, "shard 1: vaults are in quarantine on node 2");
-        let missing = changed(&[2], |status| status.groups.truncate(1));
+        let missing = health_after(&[2], |status| status.groups.truncate(1));
         assert_reported(missing, 10, "shard 1: the replica is missing on node 2");
         // Node 4 was removed from the cluster, and its replica is not replaced yet.
         assert_reported(headline(3, &[], &[&[1, 2, 3], &[1, 2, 4]]), 10, "missing on node id:4");

@@ -12,7 +12,7 @@ use ledger_types::limits::CLIENT_ID_BYTES_MAX;
 use crate::error::ClientError;
 use crate::transport::retry::RetryPolicy;
 
-/// By default a write uses a stream whenever another one is in flight.
+/// By default, a write is sent on a write stream whenever another write is already in flight.
 const STREAM_WRITES_FROM: usize = 2;
 
 /// The source of the client's trust bundle.
@@ -23,7 +23,7 @@ pub enum TrustSource {
     Pinned,
     /// Reads the bundle from a trust file provided by an operator.
     File(PathBuf),
-    /// Like `File`, from a bundle that the application has already read.
+    /// Uses a trust bundle that the application has already loaded.
     Bundle(TrustBundle),
     /// Trust on first use: the first bundle from the cluster is pinned in `state_dir`, and later ones must chain from
     /// it.

@@ -25,7 +25,7 @@ pub struct ServerError {
     pub reason: Reason,
     /// Human-readable message.
     pub message: String,
-    /// Details of the reason: limits, floors, the leader's address.
+    /// Structured error details, such as an exceeded limit, the lowest readable height or the leader's address.
     pub metadata: BTreeMap<String, String>,
     /// The invalid request fields, as pairs of field name and description.
     pub fields: Vec<(String, String)>,
@@ -148,7 +148,7 @@ pub enum ClientError {
     #[error("deadline exceeded after {waited:?}{}", unknown_suffix(*.outcome_unknown))]
     DeadlineExceeded {
         waited: Duration,
-        /// The call is a write and may have taken effect.
+        /// True if the call was a write that may have taken effect.
         outcome_unknown: bool,
         /// How the previous attempt failed, if there was one.
         #[source]
@@ -163,7 +163,7 @@ pub enum ClientError {
     RetryBudgetExhausted {
         #[source]
         last: Box<ClientError>,
-        /// The call is a write and may have taken effect.
+        /// True if the call was a write that may have taken effect.
         outcome_unknown: bool,
     },
     /// The Tokio runtime that executed a pipelined write dropped it.
@@ -208,7 +208,7 @@ fn unknown_suffix(outcome_unknown: bool) -> &'static str {
 #[non_exhaustive]
 #[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum VerificationError {
-    /// A proof, a signature or a trust rule is invalid.
+    /// A proof or signature failed verification, or the trust policy was violated.
     #[error(transparent)]
     Rejected(#[from] VerifyError),
     /// Two valid signed checkpoints contradict each other: history was rewritten, or there are two versions of it.
@@ -239,7 +239,7 @@ pub enum VerificationError {
          from an operator"
     )]
     TrustSuperseded { pinned: u64, offered: u64 },
-    /// Two verified states contradict each other: the signers did not derive the later one from the earlier one.
+    /// Two verified states are inconsistent: the later one cannot have been derived from the earlier one.
     #[error(
         "the history of {key} is broken: the record of block {later} does not commit to the record at height {height}"
     )]

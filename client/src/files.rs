@@ -84,7 +84,7 @@ impl AtomicFile {
             )));
         }
         if !is_new {
-            // Compared with a new file, because some file systems fix the owner and mode of all files.
+            // Compare with a newly created file, because some file systems force one owner and mode on all files.
             let own = NamedTempFile::new_in(parent(path))?.as_file().metadata()?;
             if opened.uid() != own.uid() {
                 return Err(io::Error::other(format!(
@@ -101,7 +101,7 @@ impl AtomicFile {
         Ok(AtomicFile { temporary, destination: path.to_owned(), if_exists: IfExists::Fail })
     }
 
-    /// The temporary file, to seek, truncate or sync it.
+    /// Returns the underlying temporary file, for seeking, truncating or syncing.
     pub fn as_file(&self) -> &File {
         self.temporary.as_file()
     }

@@ -70,7 +70,7 @@ pub struct PendingWrite {
 struct Entry {
     body: Bytes,
     progress: Box<Progress>,
-    /// When the current attempt times out.
+    /// Deadline of the current attempt.
     until: Instant,
     reply: oneshot::Sender<Result<CallResponse<v1::WriteResponse>, ClientError>>,
     when_dropped: WhenDropped,
@@ -239,7 +239,7 @@ impl PipelineState {
         if let Some(link) = links.links.get(node.address()) {
             match link.push(entry) {
                 Ok(()) => return,
-                // The link has ended: create a new one.
+                // The link's task has exited, so create a new link.
                 Err(returned) => entry = returned,
             }
         }

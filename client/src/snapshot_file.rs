@@ -13,7 +13,7 @@ use thiserror::Error;
 
 use crate::files::with_suffix;
 
-/// The version of the format that is written, and the only one that is read.
+/// Manifest format version. No other version is read or written.
 const FORM: u32 = 1;
 /// Appended to the name of the file to get the name of its manifest.
 const SUFFIX: &str = ".manifest";
@@ -28,7 +28,7 @@ const BUFFER_BYTES: usize = 256 * 1024;
 pub struct VaultSnapshotManifest {
     /// Version of the manifest's format.
     pub form: u32,
-    /// The cluster, by the domain in its signed checkpoints.
+    /// Cluster domain, as in its signed checkpoints.
     pub cluster: String,
     /// The vault, `namespace/vault`.
     pub vault: String,
@@ -71,7 +71,7 @@ pub enum VaultSnapshotFault {
 }
 
 impl VaultSnapshotManifest {
-    /// A manifest with the length and digest of a file. All other fields are empty and must be filled in.
+    /// Creates a manifest with the length and digest of a file. The caller must fill in the other fields.
     pub fn of(measured: Measure) -> VaultSnapshotManifest {
         VaultSnapshotManifest {
             form: FORM,

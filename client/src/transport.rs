@@ -82,17 +82,17 @@ impl Transport {
         Transport { attempt_max: self.deadline, ..self.clone() }
     }
 
-    /// The client's identity.
+    /// Returns the client's identity.
     pub(crate) fn identity(&self) -> &Identity {
         &self.shared.identity
     }
 
-    /// The known nodes.
+    /// Returns the set of known nodes.
     pub(crate) fn nodes(&self) -> &Nodes {
         &self.shared.nodes
     }
 
-    /// The known leaders.
+    /// Returns the cache of leader hints.
     pub(crate) fn leaders(&self) -> &Leaders {
         &self.shared.leaders
     }

@@ -112,7 +112,7 @@ impl Verifier {
         }
     }
 
-    /// [`Verifier::prove`] under one trust bundle.
+    /// Sends a request and verifies its response against the given trust bundle. Used by [`Verifier::prove`].
     async fn prove_under<Q: ProofRequest>(
         &self,
         transport: &Transport,
@@ -122,7 +122,7 @@ impl Verifier {
     ) -> Result<(CheckedResponse<Q>, Arc<VaultTrust>), ClientError> {
         if let Some(voters) = self.cached_trust(vault)? {
             match self.checked(transport, bundle, &voters, request).await {
-                // Voters may have changed since they were learned; they are fetched once more.
+                // The cached voters may be stale, so refetch them once.
                 Err(error) if may_be_stale_voters(&error) => {}
                 result => return Ok((result?, voters)),
             }

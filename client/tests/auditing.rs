@@ -17,15 +17,15 @@ use tonic::Status;
 const EVERYTHING: AuditOptions = AuditOptions { all_blocks: true, values: true };
 
 /// Three nodes that hold one vault, each with its own address.
-struct Scene {
+struct Fixture {
     nodes: Vec<Arc<Node>>,
     cluster: Arc<Cluster>,
     client: Client,
     _state: TempDir,
 }
 
-impl Scene {
-    async fn new() -> Scene {
+impl Fixture {
+    async fn new() -> Fixture {
         let mut started = Vec::new();
         for number in 1..=3u8 {
             let (node, address) = start().await;
@@ -45,7 +45,7 @@ impl Scene {
         let client = Client::unconnected(ClientConfig { deadline, ..settings }).unwrap();
         let nodes: Vec<_> = started.into_iter().map(|(_, node, _)| node).collect();
         nodes.iter().for_each(|node| cluster.serve_blocks(node));
-        Scene { nodes, cluster, client, _state: state }
+        Fixture { nodes, cluster, client, _state: state }
     }
 
     async fn audit(&self) -> Audit {
@@ -93,7 +93,7 @@ fn change_value(block: &mut v1::Block) {
 
 #[tokio::test]
 async fn audit_verifies_honest_cluster() {
-    let scene = Scene::new().await;
+    let scene = Fixture::new().await;
     let mut audit = scene.audit().await;
     assert_eq!((findings(&audit), audit.blockers()), (vec![], &[][..]));
     assert_eq!(audit.outcome(), AuditOutcome::Verified);
@@ -114,7 +114,7 @@ async fn audit_verifies_honest_cluster() {
 #[tokio::test]
 async fn audit_identifies_node_with_modified_block_body() {
     for liar in 0..3 {
-        let scene = Scene::new().await;
+        let scene = Fixture::new().await;
         scene.lie(liar, |block| {
             if block.header.as_ref().unwrap().height == 2 {
                 change_value(block);
@@ -132,7 +132,7 @@ async fn audit_identifies_node_with_modified_block_body() {
 
 #[tokio::test]
 async fn audit_identifies_node_with_forked_header() {
-    let scene = Scene::new().await;
+    let scene = Fixture::new().await;
     scene.lie(0, |block| {
         let wire = block.header.as_ref().unwrap();
         if wire.height == 2 {
@@ -152,7 +152,7 @@ async fn audit_identifies_node_with_forked_header() {
 
 #[tokio::test]
 async fn audit_detects_decoded_field_mismatch() {
-    let scene = Scene::new().await;
+    let scene = Fixture::new().await;
     scene.lie(1, |block| block.header.as_mut().unwrap().term += 1);
     let audit = scene.audit().await;
     let expected: Vec<_> =
@@ -162,7 +162,7 @@ async fn audit_detects_decoded_field_mismatch() {
 
 #[tokio::test]
 async fn audit_detects_wrong_outcome_signed_by_all() {
-    let scene = Scene::new().await;
+    let scene = Fixture::new().await;
     {
         let mut log = scene.cluster.vault.lock();
         log.outcome_reported = Some(Outcome::Created);
@@ -179,7 +179,7 @@ async fn audit_detects_wrong_outcome_signed_by_all() {
 
 #[tokio::test]
 async fn audit_detects_modified_missing_and_extra_values() {
-    let scene = Scene::new().await;
+    let scene = Fixture::new().await;
     let cluster = scene.cluster.clone();
     scene.nodes[1].entities.reply(move |_, _| {
         let mut reply = cluster.vault.lock().entities();
@@ -211,7 +211,7 @@ async fn audit_detects_modified_missing_and_extra_values() {
 
 #[tokio::test]
 async fn audit_detects_wrong_tip() {
-    let scene = Scene::new().await;
+    let scene = Fixture::new().await;
     let cluster = scene.cluster.clone();
     scene.nodes[2].tips.reply(move |_, _| {
         let mut tip = cluster.vault.lock().tip();
@@ -224,7 +224,7 @@ async fn audit_detects_wrong_tip() {
 
 #[tokio::test]
 async fn audit_detects_fork_since_last_run() {
-    let scene = Scene::new().await;
+    let scene = Fixture::new().await;
     assert_eq!(scene.audit().await.outcome(), AuditOutcome::Verified);
     let mut other = Log::new(VAULT);
     for value in 0..4u8 {
@@ -239,7 +239,7 @@ async fn audit_detects_fork_since_last_run() {
 
 #[tokio::test]
 async fn audit_is_incomplete_with_unresponsive_or_lagging_node() {
-    let scene = Scene::new().await;
+    let scene = Fixture::new().await;
     scene.nodes[0].tips.reply(|_, _| Err(Status::unavailable("down")));
     let audit = scene.audit().await;
     assert_eq!(findings(&audit), []);
@@ -260,7 +260,7 @@ async fn audit_is_incomplete_with_unresponsive_or_lagging_node() {
 
 #[tokio::test]
 async fn audit_is_unavailable_with_unresponsive_cluster() {
-    let scene = Scene::new().await;
+    let scene = Fixture::new().await;
     for node in &scene.nodes {
         node.verified.reply(|_, _| Err(Status::unavailable("down")));
     }
@@ -276,7 +276,7 @@ async fn audit_is_unavailable_with_unresponsive_cluster() {
 
 #[tokio::test]
 async fn audit_follows_new_blocks_and_checks_announcements() {
-    let scene = Scene::new().await;
+    let scene = Fixture::new().await;
     let mut audit = scene.audit().await;
     scene.cluster.vault.lock().commit(&[(StateKey::entity("config"), b"new".to_vec())]);
     let (header, _) = scene.cluster.vault.lock().block(4);

@@ -30,7 +30,7 @@ async fn import_resumes_after_last_durable_chunk() {
     let (node, address) = start().await;
     node.imports.reply(|number, request| match (number, request.message.as_ref().unwrap()) {
         (0, Message::Begin(_)) => Ok(durable(0)),
-        // The first two became durable, but were not acknowledged.
+        // The first two chunks become durable, but are not acknowledged.
         (1 | 2, _) => Ok(None),
         (3, _) => Err(Status::unavailable("gone")),
         (_, Message::Begin(_)) => Ok(durable(2)),

@@ -89,7 +89,7 @@ async fn retry_reuses_idempotency_key() {
 /// A hung process, or a firewall in front of a dead one, accepts connections and never responds.
 #[tokio::test]
 async fn unresponsive_node_is_hedged_and_then_avoided() {
-    // The operating system accepts connections for it.
+    // The kernel completes TCP handshakes for this listener, but nothing ever responds.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let silent_address = silent.local_addr().unwrap().to_string();
     let (node, address) = start().await;
@@ -208,7 +208,7 @@ async fn create_vault_waits_for_genesis_block() {
     });
     assert_eq!(client.create_vault(VAULT.namespace).await.unwrap(), (VAULT, genesis));
     assert_eq!((node.vaults.count(), node.blocks.count()), (1, 3));
-    // The vault exists then, but its state is unknown.
+    // If the genesis block does not appear before the deadline, the outcome of the creation is unknown.
     node.blocks.reply(|_, _| Err(rejection(Code::NotFound, "VAULT_NOT_FOUND", &[], None)));
     let impatient = client.with_deadline(Duration::from_millis(80));
     let error = impatient.create_vault(VAULT.namespace).await.unwrap_err();
@@ -325,7 +325,7 @@ async fn deadline_error_preserves_server_reason() {
     assert!(matches!(error, ClientError::DeadlineExceeded { .. }), "{error:?}");
     assert_eq!(error.reason(), Some(&Reason::NoLeader), "{error:?}");
 
-    // A node that is down and is tried in between does not hide the reason.
+    // An intermediate attempt on an unreachable node does not mask the server's error reason.
     let free = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let nowhere = free.local_addr().unwrap().to_string();
     drop(free);

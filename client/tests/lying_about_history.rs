@@ -22,8 +22,8 @@ use tonic::Code;
 /// Distance between the changed bytes of a proof: not a divisor of the length of anything that repeats in it.
 const STRIDE: usize = 29;
 
-/// A client with a state directory and its server.
-struct Scene {
+/// Test fixture: a client with a state directory, and a server that can forge responses.
+struct Fixture {
     node: Arc<Node>,
     cluster: Arc<Cluster>,
     state: TempDir,
@@ -34,9 +34,9 @@ fn entity(key: &str, value: &[u8]) -> (StateKey, Vec<u8>) {
     (StateKey::entity(key), value.to_vec())
 }
 
-impl Scene {
+impl Fixture {
     /// Block 1 sets `config`, block 2 three entities, block 3 changes `config` and `b`.
-    async fn new() -> Scene {
+    async fn new() -> Fixture {
         let state = tempfile::tempdir().unwrap();
         let (node, address) = start().await;
         let cluster = Cluster::new();
@@ -47,7 +47,7 @@ impl Scene {
             vault.commit(&[entity("config", b"new"), entity("b", b"22")]);
         }
         let reader = Client::connect(verifying(&address, state.path(), &bundle())).await.unwrap();
-        Scene { node, cluster, state, reader }
+        Fixture { node, cluster, state, reader }
     }
 
     fn assert_rejected<T: std::fmt::Debug>(
@@ -131,7 +131,7 @@ fn names(items: &[VerifiedItem]) -> Vec<String> {
 
 #[tokio::test]
 async fn receipt_must_match_requested_transaction() {
-    let scene = Scene::new().await;
+    let scene = Fixture::new().await;
     let wanted = scene.cluster.vault.lock().transaction(2, 1);
     let by_id = TransactionChoice::Id(wanted.tx_id);
     let receipt = scene.reader.receipt(VAULT, 2, by_id).await.unwrap();
@@ -150,7 +150,7 @@ async fn receipt_must_match_requested_transaction() {
     neighbour.commit(&[entity("a", b"1"), entity("b", b"1"), entity("c", b"1")]);
     let foreign = neighbour.receipt(2, 1, None);
     let lies: Vec<(&str, Lie)> = vec![
-        // One byte of the transaction, after its ID: the operation, or the client.
+        // Corrupt one byte of the transaction after its ID, in the operation or in the client ID.
         (
             "invalid inclusion proof for the transaction",
             Box::new(|receipt| receipt.transaction[20] ^= 1),
@@ -190,7 +190,7 @@ async fn receipt_must_match_requested_transaction() {
 
 #[tokio::test]
 async fn receipt_from_forked_log_is_rejected() {
-    let scene = Scene::new().await;
+    let scene = Fixture::new().await;
     scene.receipt(1, 0).await.unwrap();
     let before = scene.remembered();
     let mut forked = Log::new(VAULT);
@@ -212,7 +212,7 @@ async fn receipt_from_forked_log_is_rejected() {
 
 #[tokio::test]
 async fn checkpoint_is_stored_only_if_consistent() {
-    let scene = Scene::new().await;
+    let scene = Fixture::new().await;
     let first = scene.reader.extend_checkpoint(VAULT).await.unwrap();
     assert_eq!((first.checkpoint.size, first.extended_from, first.signers), (4, None, 1));
     assert_eq!(scene.known(), first.checkpoint);
@@ -253,7 +253,7 @@ async fn checkpoint_is_stored_only_if_consistent() {
 
 #[tokio::test]
 async fn compare_checkpoints_detects_fork() {
-    let scene = Scene::new().await;
+    let scene = Fixture::new().await;
     let small = scene.reader.extend_checkpoint(VAULT).await.unwrap().checkpoint;
     scene.cluster.vault.lock().commit(&[entity("a", b"4")]);
     let large = scene.reader.extend_checkpoint(VAULT).await.unwrap().checkpoint;
@@ -279,7 +279,7 @@ async fn compare_checkpoints_detects_fork() {
 
 #[tokio::test]
 async fn historical_read_must_match_requested_height() {
-    let scene = Scene::new().await;
+    let scene = Fixture::new().await;
     let keys = [StateKey::entity("b"), StateKey::entity("absent")];
     let read = |height| scene.reader.verified_get(VAULT, &keys, VerifiedOptions::at_height(height));
     let reply = read(2).await.unwrap();
@@ -323,7 +323,7 @@ async fn historical_read_must_match_requested_height() {
 
 #[tokio::test]
 async fn list_is_read_at_height_of_first_page() {
-    let scene = Scene::new().await;
+    let scene = Fixture::new().await;
     let all = ["a", "b", "c", "config"];
     assert_eq!(names(&scene.list(everything()).await.unwrap()), all);
     assert_eq!(names(&scene.list(ListSelector::Entities("c".to_owned())).await.unwrap()), all[2..]);
@@ -350,7 +350,7 @@ fn omit(page: &mut ListPage) {
 
 #[tokio::test]
 async fn list_rejects_incomplete_or_forged_pages() {
-    let scene = Scene::new().await;
+    let scene = Fixture::new().await;
     scene.cluster.vault.lock().commit(&[entity("aa", b"late"), entity("c", b"late")]);
     scene.list(everything()).await.unwrap();
     let before = scene.remembered();
@@ -413,7 +413,7 @@ async fn list_rejects_incomplete_or_forged_pages() {
 
 #[tokio::test]
 async fn list_rejects_early_termination() {
-    let scene = Scene::new().await;
+    let scene = Fixture::new().await;
     let cluster = scene.cluster.clone();
     scene.node.lists.reply(move |_, request| {
         let mut reply = cluster.list(request);
@@ -426,7 +426,7 @@ async fn list_rejects_early_termination() {
 
 #[tokio::test]
 async fn list_omits_expired_items_by_client_clock() {
-    let scene = Scene::new().await;
+    let scene = Fixture::new().await;
     scene.cluster.vault.lock().commit_until(&[entity("b", b"over")], now() - 10);
     scene.cluster.vault.lock().commit_until(&[entity("c", b"still")], now() + 1000);
     let items = scene.list(everything()).await.unwrap();
@@ -439,7 +439,7 @@ async fn list_omits_expired_items_by_client_clock() {
 
 #[tokio::test]
 async fn key_history_is_verified_back_to_creation() {
-    let scene = Scene::new().await;
+    let scene = Fixture::new().await;
     for value in [&b"third"[..], b"fourth"] {
         scene.cluster.vault.lock().commit(&[entity("config", value)]);
         scene.cluster.vault.lock().commit(&[entity("other", value)]);
@@ -488,14 +488,14 @@ async fn key_history_is_verified_back_to_creation() {
     assert_eq!(short.end, HistoryEnd::NotKept { floor: Some(4) });
 }
 
-/// Verifies a saved proof like `verify`.
+/// Verifies a saved proof offline, as the `verify` command does.
 fn check(bytes: &[u8]) -> Result<VerifiedProof, SavedProofError> {
     SavedProof::decode(bytes).and_then(|proof| proof.verify(&bundle(), TimeRule::Any))
 }
 
 #[tokio::test]
 async fn saved_proofs_of_every_kind_verify_offline() {
-    let scene = Scene::new().await;
+    let scene = Fixture::new().await;
     let wanted = scene.cluster.vault.lock().transaction(2, 1);
     let by_id = TransactionChoice::Id(wanted.tx_id);
     let receipt = scene.reader.receipt(VAULT, 2, by_id).await.unwrap().saved_proof();
@@ -572,8 +572,8 @@ fn assert_no_byte_can_change(proof: &SavedProof) {
 
 #[tokio::test]
 async fn saved_list_without_last_page_is_rejected() {
-    let scene = Scene::new().await;
-    // Pages of one leaf, so that the list has four.
+    let scene = Fixture::new().await;
+    // Use a page size of one leaf, so that the list has four pages.
     let cluster = scene.cluster.clone();
     scene.node.lists.reply(move |_, request| {
         Ok(cluster.list(&v1::VerifiedListRequest { limit: 1, ..request.clone() }))

@@ -16,8 +16,8 @@ use ledger_proto::v1;
 use ledger_types::{StateKey, VaultRef};
 use tempfile::TempDir;
 
-/// A client that has received one honest response, and its server.
-struct Scene {
+/// Test fixture: a client that has verified one honest response, and a server that can forge responses.
+struct Fixture {
     node: Arc<Node>,
     address: String,
     cluster: Arc<Cluster>,
@@ -42,26 +42,26 @@ async fn reader(address: &str, state: &Path, trust: &TrustBundle) -> Client {
     Client::connect(verifying(address, state, trust)).await.unwrap()
 }
 
-impl Scene {
+impl Fixture {
     /// A single-node cluster with a signature threshold of one.
-    async fn of_one() -> Scene {
-        Scene::new(Cluster::new(), bundle()).await
+    async fn of_one() -> Fixture {
+        Fixture::new(Cluster::new(), bundle()).await
     }
 
     /// A three-voter cluster with a signature threshold of two.
-    async fn of_three() -> Scene {
+    async fn of_three() -> Fixture {
         let cluster = Cluster::of(&[1, 2, 3]);
         cluster.system.lock().cosigned_by = vec![(2, 0)];
         cluster.vault.lock().cosigned_by = vec![(3, 0)];
-        Scene::new(cluster, bundle_of(&[1, 2, 3], Threshold::Majority)).await
+        Fixture::new(cluster, bundle_of(&[1, 2, 3], Threshold::Majority)).await
     }
 
-    async fn new(cluster: Arc<Cluster>, trust: TrustBundle) -> Scene {
+    async fn new(cluster: Arc<Cluster>, trust: TrustBundle) -> Fixture {
         let state = tempfile::tempdir().unwrap();
         let (node, address) = start().await;
         cluster.serve(&node);
         let reader = reader(&address, state.path(), &trust).await;
-        let scene = Scene { node, address, cluster, trust, state, reader };
+        let scene = Fixture { node, address, cluster, trust, state, reader };
         assert_eq!(scene.read().await.unwrap().into_single_value().unwrap(), b"{}");
         scene
     }
@@ -138,7 +138,7 @@ fn sign_again(read: &mut VerifiedRead, change: impl Fn(&mut SignedNote)) {
 
 #[tokio::test]
 async fn read_rejects_stale_value_under_new_checkpoint() {
-    let scene = Scene::of_one().await;
+    let scene = Fixture::of_one().await;
     let stale = scene.honest(None);
     scene.cluster.vault.lock().commit(&set(b"new"));
     // The old block is in the new log, and its proof is valid; but it is not the last one.
@@ -149,7 +149,7 @@ async fn read_rejects_stale_value_under_new_checkpoint() {
         read.items.clone_from(&items);
     });
     scene.assert_rejected("block header has height 1, expected 2").await;
-    // The new block with the old key proof, and the new proof with the old value.
+    // Combine the new block with the old key proof, and the new proof with the old value.
     let items = stale.items.clone();
     scene.lie(move |read| read.items.clone_from(&items));
     scene.assert_rejected("proof of key 0: computed root does not match the state root").await;
@@ -161,7 +161,7 @@ async fn read_rejects_stale_value_under_new_checkpoint() {
 
 #[tokio::test]
 async fn read_rejects_checkpoint_rollback() {
-    let scene = Scene::of_one().await;
+    let scene = Fixture::of_one().await;
     let old = scene.honest(None);
     scene.cluster.vault.lock().commit(&set(b"new"));
     scene.read().await.unwrap();
@@ -175,7 +175,7 @@ async fn read_rejects_checkpoint_rollback() {
 
 #[tokio::test]
 async fn read_rejects_checkpoint_below_min_height() {
-    let scene = Scene::of_one().await;
+    let scene = Fixture::of_one().await;
     let wanted = VerifiedOptions { min_height: 5, ..VerifiedOptions::default() };
     let error = scene.reader.verified_get(VAULT, &[key()], wanted).await.unwrap_err();
     assert!(error.to_string().contains("ends at height 1, below the minimum height 5"), "{error}");
@@ -185,7 +185,7 @@ async fn read_rejects_checkpoint_below_min_height() {
 
 #[tokio::test]
 async fn read_rejects_proof_from_other_vault() {
-    let scene = Scene::of_one().await;
+    let scene = Fixture::of_one().await;
     // The other vault has the same content, and the same node signs for it.
     let mut neighbour = Log::new(VaultRef::new(7, 8));
     neighbour.commit(&set(b"{}"));
@@ -207,7 +207,7 @@ async fn read_rejects_proof_from_other_vault() {
 
 #[tokio::test]
 async fn read_rejects_other_cluster_or_log_epoch() {
-    let scene = Scene::of_one().await;
+    let scene = Fixture::of_one().await;
     let vault = |origin| {
         let mut log = Log::new(VAULT);
         log.vault.origin = origin;
@@ -243,7 +243,7 @@ fn evidence_of(error: VerificationError) -> std::path::PathBuf {
 
 #[tokio::test]
 async fn fork_is_rejected_and_evidence_is_saved() {
-    let scene = Scene::of_one().await;
+    let scene = Fixture::of_one().await;
     scene.cluster.vault.lock().commit(&set(b"one"));
     scene.read().await.unwrap();
     let history = |values: &[&[u8]]| {
@@ -272,9 +272,9 @@ async fn fork_is_rejected_and_evidence_is_saved() {
 
 #[tokio::test]
 async fn split_view_is_provable_from_both_clients_checkpoints() {
-    // With one signature needed, one node can show each client another history. Neither client sees more than its own;
-    // comparing the checkpoints that both stored convicts the signer.
-    let (left, right) = (Scene::of_one().await, Scene::of_one().await);
+    // With a threshold of one, a single node can equivocate and show each client a different history. Neither client
+    // detects the fork alone, but their stored checkpoints together prove it.
+    let (left, right) = (Fixture::of_one().await, Fixture::of_one().await);
     left.cluster.vault.lock().commit(&set(b"left"));
     right.cluster.vault.lock().commit(&set(b"right"));
     left.assert_truth_is_trusted(b"left").await;
@@ -295,7 +295,7 @@ async fn split_view_is_provable_from_both_clients_checkpoints() {
 
 #[tokio::test]
 async fn read_rejects_forged_absence() {
-    let scene = Scene::of_one().await;
+    let scene = Fixture::of_one().await;
     let changes = ["a", "b", "other"].map(|name| (StateKey::entity(name), b"x".to_vec()));
     scene.cluster.vault.lock().commit(&changes);
     scene.read().await.unwrap();
@@ -310,7 +310,7 @@ async fn read_rejects_forged_absence() {
         ("is present but has no value", Box::new(|_| ())),
         ("leaf key diverges from the requested key", Box::new(move |proof| *proof = other.clone())),
         ("leaf key diverges from the requested key", Box::new(move |proof| *proof = near.clone())),
-        // Another leaf under the key's own path, and the key's own leaf under another key.
+        // Present another leaf on the key's path, and the key's own leaf as the proof of another key.
         (
             "leaf key diverges from the requested key",
             Box::new(move |proof| {
@@ -340,7 +340,7 @@ async fn read_rejects_forged_absence() {
 
 #[tokio::test]
 async fn read_rejects_forged_presence() {
-    let scene = Scene::of_one().await;
+    let scene = Fixture::of_one().await;
     scene.cluster.vault.lock().commit(&[(StateKey::entity("grant"), b"yes".to_vec())]);
     scene.read().await.unwrap();
     let granted = scene.cluster.vault.lock().read(&[StateKey::entity("grant")], None).items;
@@ -366,7 +366,7 @@ async fn read_rejects_forged_presence() {
 
 #[tokio::test]
 async fn read_rejects_forged_vault_absence() {
-    let scene = Scene::of_one().await;
+    let scene = Fixture::of_one().await;
     let outsider = [StateKey::entity("shard/1234")];
     let absent = scene.cluster.system.lock().read(&outsider, None).items;
     // A client with an empty cache reads from `_system` whether the vault exists.
@@ -384,7 +384,7 @@ async fn read_rejects_forged_vault_absence() {
 
 #[tokio::test]
 async fn threshold_is_not_met_by_one_byzantine_cosigner() {
-    let scene = Scene::of_three().await;
+    let scene = Fixture::of_three().await;
     let too_few = "checkpoint is not trusted: too few valid cosignatures: got 1, need 2";
     let checkpoint = scene.cluster.vault.lock().vault.checkpoint();
     let signers = |cosigned_by: &[(u8, u64)]| {
@@ -404,7 +404,7 @@ async fn threshold_is_not_met_by_one_byzantine_cosigner() {
         assert!(error.to_string().ends_with(why), "`{error}` does not end with `{why}`");
     }
     signers(&[]);
-    // An unknown key under a voter's name, and the bad node's key under another voter's.
+    // Sign with an unknown key under a voter's name, and with the Byzantine node's key under another voter's name.
     for number in [9, 1] {
         let line = node_key_of(number).cosign(&checkpoint, "n2", now());
         scene.lie(move |read| sign_again(read, |note| note.signatures.push(line.clone())));
@@ -423,15 +423,15 @@ async fn threshold_is_not_met_by_one_byzantine_cosigner() {
 
 #[tokio::test]
 async fn metadata_signed_below_threshold_is_rejected() {
-    // The bad node makes itself the only voter of the vault's shard and invents a state.
-    let scene = Scene::of_three().await;
+    // The Byzantine node claims to be the only voter of the vault's shard and forges a state.
+    let scene = Fixture::of_three().await;
     let alone = Cluster::of(&[1]);
     alone.vault.lock().commit(&set(b"invented"));
     alone.serve(&scene.node);
     let later = reader(&scene.address, scene.state.path(), &scene.trust).await;
     let too_few = "checkpoint is not trusted: too few valid cosignatures: got 1, need 2";
     scene.assert_rejected_by(&later, too_few).await;
-    // With an accomplice, the attack meets the threshold of two and succeeds.
+    // With a second Byzantine voter, the attack meets the threshold of two and succeeds.
     alone.system.lock().cosigned_by = vec![(3, 0)];
     let state = tempfile::tempdir().unwrap();
     let newcomer = reader(&scene.address, state.path(), &scene.trust).await;
@@ -441,7 +441,7 @@ async fn metadata_signed_below_threshold_is_rejected() {
 
 #[tokio::test]
 async fn new_client_rejects_old_cosignatures() {
-    let scene = Scene::of_three().await;
+    let scene = Fixture::of_three().await;
     scene.cluster.vault.lock().signed_by = 4;
     let state = tempfile::tempdir().unwrap();
     let newcomer = reader(&scene.address, state.path(), &scene.trust).await;
@@ -458,7 +458,7 @@ async fn new_client_rejects_old_cosignatures() {
 #[tokio::test]
 async fn read_treats_expired_entity_in_idle_vault_as_absent() {
     // The last block is older than the expiry, so nothing in the vault shows that the entity has expired.
-    let scene = Scene::of_one().await;
+    let scene = Fixture::of_one().await;
     let grant = |expires_at| scene.cluster.vault.lock().commit_until(&set(b"yes"), expires_at);
     grant(now() - 10);
     let reply = scene.read().await.unwrap();

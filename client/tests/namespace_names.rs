@@ -14,15 +14,15 @@ use tempfile::TempDir;
 const ACME: NamespaceId = VAULT.namespace;
 const RIVAL: NamespaceId = NamespaceId(8);
 
-struct Scene {
+struct Fixture {
     node: Arc<Node>,
     cluster: Arc<Cluster>,
     client: Client,
     _state: TempDir,
 }
 
-impl Scene {
-    async fn new() -> Scene {
+impl Fixture {
+    async fn new() -> Fixture {
         let state = tempfile::tempdir().unwrap();
         let (node, address) = start().await;
         let cluster = Cluster::new();
@@ -30,10 +30,10 @@ impl Scene {
         cluster.name_namespace(RIVAL, "rival");
         cluster.serve(&node);
         let client = Client::connect(verifying(&address, state.path(), &bundle())).await.unwrap();
-        Scene { node, cluster, client, _state: state }
+        Fixture { node, cluster, client, _state: state }
     }
 
-    /// The honest proof of a name, as it is now.
+    /// Returns a valid proof of the current mapping of a namespace name.
     fn proof_of(&self, name: &str) -> VerifiedRead {
         self.cluster.system.lock().read(&[StateKey::entity(&namespace_name_key(name))], None)
     }
@@ -52,7 +52,7 @@ impl Scene {
 
 #[tokio::test]
 async fn name_lookup_proves_presence_and_absence() {
-    let Scene { node, client, _state, .. } = Scene::new().await;
+    let Fixture { node, client, _state, .. } = Fixture::new().await;
     assert_eq!(client.verified_namespace_id("acme").await.unwrap(), ACME);
     assert_eq!(client.verified_namespace_name(RIVAL).await.unwrap().unwrap(), "rival");
     assert_eq!(client.verified_namespace_name(NamespaceId(99)).await.unwrap(), None);
@@ -68,7 +68,7 @@ async fn name_lookup_proves_presence_and_absence() {
 
 #[tokio::test]
 async fn name_lookup_rejects_forged_mappings() {
-    let scene = Scene::new().await;
+    let scene = Fixture::new().await;
     let output = scene.rejection_of(&scene.proof_of("rival")).await;
     assert!(output.contains("proof of key 0"), "{output}");
     let mut forged = scene.proof_of("acme");
@@ -80,7 +80,7 @@ async fn name_lookup_rejects_forged_mappings() {
 
 #[tokio::test]
 async fn name_lookup_rejects_replay_after_name_reuse() {
-    let scene = Scene::new().await;
+    let scene = Fixture::new().await;
     let old = scene.proof_of("acme");
     assert_eq!(scene.client.verified_namespace_id("acme").await.unwrap(), ACME);
     scene.cluster.name_namespace(RIVAL, "acme");
@@ -88,7 +88,7 @@ async fn name_lookup_rejects_replay_after_name_reuse() {
     assert!(scene.rejection_of(&old).await.contains("it has 4 blocks, but 5 are already known"));
 
     // Against a client without a stored checkpoint: replay the old block under the current checkpoint.
-    let scene = Scene::new().await;
+    let scene = Fixture::new().await;
     let height = scene.proof_of("acme").block.header.height;
     scene.cluster.name_namespace(RIVAL, "acme");
     let key = [StateKey::entity(&namespace_name_key("acme"))];

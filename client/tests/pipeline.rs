@@ -118,7 +118,7 @@ async fn pipeline_retries_with_same_idempotency_key() {
     }
 }
 
-/// The same rule as for single writes: see `calls.rs`.
+/// Pipelined writes follow the same rule as unary writes, which `calls.rs` tests.
 #[tokio::test]
 async fn pipeline_reports_unknown_outcome_for_failed_condition_on_retry() {
     use v1::WriteErrorCode::{AlreadyCommitted, KeyExists};
@@ -219,7 +219,7 @@ async fn concurrent_writes_switch_to_shared_stream() {
     }
     assert_eq!((node.writes.count(), node.streamed.count()), (7, 57));
     assert_eq!(node.streams_opened.load(Ordering::SeqCst), 1);
-    // With few writes in progress, a write uses a request again; later load uses a stream again.
+    // With few writes in flight, the client falls back to unary calls. Under load it uses a stream again.
     assert_eq!(one(65).await.unwrap().unwrap().height, 65);
     assert_eq!((node.writes.count(), node.streamed.count()), (8, 57));
     for write in (66..=80).map(one).collect::<Vec<_>>() {

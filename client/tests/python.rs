@@ -41,7 +41,7 @@ fn rust_outcome(bytes: &[u8], bundle: &TrustBundle) -> FileReport {
         VerifiedProof::Values(values) => {
             let replies = values.keys.iter().zip(&values.proved.values);
             replies
-                .map(|(key, value)| format!("{} {}", hex(key.as_bytes()), shown(value)))
+                .map(|(key, value)| format!("{} {}", hex(key.as_bytes()), format_value(value)))
                 .collect()
         }
         VerifiedProof::Transaction(transaction) => {
@@ -57,11 +57,11 @@ fn rust_outcome(bytes: &[u8], bundle: &TrustBundle) -> FileReport {
             std::iter::once(head).chain(items).collect()
         }
     };
-    // An empty value leaves nothing after the height.
+    // Trim the trailing space that an empty value leaves after the height.
     Some(heading.into_iter().chain(lines).map(|line| line.trim_end().to_owned()).collect())
 }
 
-fn shown(value: &VerifiedValue) -> String {
+fn format_value(value: &VerifiedValue) -> String {
     match value {
         VerifiedValue::Present { record, value } => {
             format!("present {} {}", record.modified_height, hex(value))

@@ -3,7 +3,7 @@
 #![allow(dead_code, reason = "each test file uses a part")]
 #![allow(unreachable_pub, reason = "shared by test files as a module")]
 
-// Explicit, because the end-to-end tests include this file by path.
+// The module path is explicit because the end-to-end tests include this file by path.
 #[path = "support/chain.rs"]
 pub mod chain;
 
@@ -76,7 +76,7 @@ impl<Q: Clone, R> Calls<Q, R> {
     }
 }
 
-/// A stream's items, and whether it ends after them.
+/// A scripted watch stream: its items, and whether the stream ends after them.
 pub struct Announcements {
     pub items: Vec<Result<v1::BlockAnnouncement, Status>>,
     pub ends: bool,
@@ -216,7 +216,7 @@ pub fn set(key: &str) -> Vec<Operation> {
     }]
 }
 
-/// A successful write at this height.
+/// Builds the response to a write that committed at this height.
 pub fn written(height: u64) -> v1::WriteResponse {
     let success = v1::WriteSuccess {
         tx_id: Some(v1::TxId { id: vec![3; 16] }),

@@ -265,7 +265,7 @@ async fn pinned_bundle_rotates_when_system_voters_change() {
 }
 
 /// Bundles after `first` with weaker rules: fewer signatures, or a lower floor.
-fn lowered(first: &TrustBundle) -> [TrustBundle; 2] {
+fn weakened_bundles(first: &TrustBundle) -> [TrustBundle; 2] {
     let second = TrustBundle { sequence: first.sequence + 1, ..first.clone() };
     [
         TrustBundle { threshold: Threshold::Fixed(1), floor: 1, ..second.clone() },
@@ -276,7 +276,7 @@ fn lowered(first: &TrustBundle) -> [TrustBundle; 2] {
 #[tokio::test]
 async fn linked_bundle_with_lower_threshold_is_rejected() {
     let first = TrustBundle { floor: 2, ..bundle_of(&[1, 2, 3], Threshold::Majority) };
-    for second in lowered(&first) {
+    for second in weakened_bundles(&first) {
         let state = tempfile::tempdir().unwrap();
         let (node, address) = start().await;
         let cluster = Cluster::of(&[1, 2, 3]);
@@ -287,7 +287,7 @@ async fn linked_bundle_with_lower_threshold_is_rejected() {
         write_bundle(&pinned, &first).unwrap();
         let key = StateKey::entity(&bundle_key(2));
         cluster.system.lock().commit(&[(key.clone(), second.encode())]);
-        // A majority of the voters of the first bundle signs it.
+        // A majority of the first bundle's voters signs the link to the next bundle.
         let link = cluster.system.lock().read(&[key], None).encode();
         let first_bytes = first.encode();
         node.bundles.reply(move |_, request| {

@@ -21,7 +21,7 @@ async fn watch_resumes_without_gaps_or_duplicates() {
     node.watches.reply(|number, request| {
         let start = request.start_height;
         Ok(match number {
-            // Breaks after three blocks.
+            // The first stream fails after three blocks.
             0 => Announcements {
                 items: vec![
                     block(1),
@@ -31,9 +31,9 @@ async fn watch_resumes_without_gaps_or_duplicates() {
                 ],
                 ends: true,
             },
-            // Ends, and repeats a block that was already returned.
+            // This stream repeats a block that was already delivered, then ends.
             1 => Announcements { items: vec![block(start - 1), block(start)], ends: true },
-            // Skips a block.
+            // This stream skips a block.
             2 => Announcements { items: vec![block(start + 1)], ends: false },
             _ => Announcements { items: vec![block(start), block(start + 1)], ends: false },
         })

@@ -288,7 +288,7 @@ impl Server {
         reply.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
-    /// Resident memory in bytes, if the process runs.
+    /// Returns the resident memory of the process in bytes, if it is running.
     pub fn resident_bytes(&self) -> Option<u64> {
         let status =
             std::fs::read_to_string(format!("/proc/{}/status", self.process_id()?)).ok()?;

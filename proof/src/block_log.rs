@@ -17,7 +17,7 @@ pub trait LogNodes {
     fn node(&self, level: u8, index: u64) -> Result<Digest, ReadFault>;
 }
 
-/// The right edge of a log: all that is needed to append and to compute the root.
+/// The right edge of a Merkle log: the subtree roots needed to append a leaf and to compute the root.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Frontier {
     size: u64,
@@ -40,7 +40,7 @@ impl Frontier {
         Ok(Frontier { size, peaks })
     }
 
-    /// Entries in the log.
+    /// Returns the number of entries in the log.
     pub fn size(&self) -> u64 {
         self.size
     }
@@ -173,7 +173,7 @@ mod tests {
         hash::leaf(&number.to_be_bytes())
     }
 
-    /// A log of `size` entries, its nodes, and its root at every size up to it.
+    /// Builds a log of `size` entries. Returns it with its nodes and its root at every size up to `size`.
     fn grow(size: u64) -> (StoredNodes, Vec<Digest>) {
         let (mut stored, mut frontier) = (StoredNodes::default(), Frontier::new());
         let mut roots = vec![frontier.root()];

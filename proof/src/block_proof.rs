@@ -16,7 +16,7 @@ use crate::rfc9162::{PATH_LEN_MAX, PathError, verify_consistency, verify_inclusi
 use crate::tree::{ListError, ProofError};
 use crate::trust::{CountError, SignatureCount, TimeRule, TrustBundle, VoterSet};
 
-/// First bytes of an encoded known checkpoint.
+/// Magic bytes at the start of an encoded `VerifiedCheckpoint`.
 const MAGIC: [u8; 16] = *b"known-checkpt/v1";
 
 /// A header and the proof that it is in a checkpointed log.
@@ -41,7 +41,7 @@ pub struct ConsistencyProof {
     pub path: Vec<Digest>,
 }
 
-/// The trust inputs of a verification.
+/// The inputs that determine which signatures a verification trusts.
 #[derive(Clone, Copy)]
 pub struct Trust<'a> {
     /// The trust bundle.
@@ -72,18 +72,18 @@ pub enum ReadHeight {
 pub struct VerifiedBlock {
     /// The verified block header.
     pub header: BlockHeader,
-    /// The checkpoint, which must be stored before anything else is returned.
+    /// The verified checkpoint. The caller must persist it before returning any verified data.
     pub checkpoint: VerifiedCheckpoint,
     /// Number and age of the checkpoint's valid cosignatures.
     pub counted: SignatureCount,
 }
 
-/// Two valid signed checkpoints that are not proved to belong to one history. Kept as evidence.
+/// Evidence of a fork: two validly signed checkpoints of one log without a valid consistency proof between them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fork {
     /// The previously known checkpoint.
     pub known: VerifiedCheckpoint,
-    /// The new checkpoint, which is valid as well.
+    /// The newly received checkpoint, whose signatures are also valid.
     pub offered: VerifiedCheckpoint,
     /// Why the consistency proof failed; `None` if the sizes are equal and the roots differ, which needs no proof.
     pub path_error: Option<PathError>,
@@ -150,7 +150,7 @@ pub enum VerifyError {
     OtherTransaction,
     #[error("link does not contain trust bundle {expected}")]
     NotTheNextBundle { expected: u64 },
-    /// The next bundle lowers the threshold or its floor.
+    /// The next trust bundle lowers the signature threshold or its lower bound.
     #[error("trust bundle {sequence} requires fewer signatures than its predecessor")]
     LoweredRule { sequence: u64 },
 }
@@ -190,7 +190,7 @@ impl BlockProof {
         }
     }
 
-    /// Reads what [`BlockProof::write`] writes.
+    /// Decodes the output of [`BlockProof::write`].
     pub(crate) fn read(reader: &mut Reader<'_>) -> Result<BlockProof, DecodeError> {
         let note = reader.bytes_u16("note", NOTE_BYTES_MAX)?.to_vec();
         let header = BlockHeader::decode(reader.take("header", HEADER_LEN)?)?;
@@ -218,7 +218,7 @@ pub struct CheckpointProof {
 /// A verified checkpoint.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CheckpointVerification {
-    /// The checkpoint, which must be stored before anything else is returned.
+    /// The verified checkpoint. The caller must persist it before returning any verified data.
     pub checkpoint: VerifiedCheckpoint,
     /// Number and age of the checkpoint's valid cosignatures.
     pub counted: SignatureCount,

@@ -22,7 +22,7 @@ pub struct Origin {
     pub log_epoch: u64,
 }
 
-/// The state of a log at one size.
+/// A checkpoint: the origin, size and Merkle root of a block log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Checkpoint {
     /// Origin that identifies the log.
@@ -48,7 +48,7 @@ pub enum CheckpointError {
 }
 
 impl Origin {
-    /// Parses the form that `Display` writes.
+    /// Parses an origin in the format that `Display` writes.
     pub fn parse(text: &str) -> Result<Origin, CheckpointError> {
         let parts: Vec<&str> = text.splitn(7, '/').collect();
         let [domain, "ns", namespace, "vault", vault, log_epoch] = parts[..] else {

@@ -36,12 +36,12 @@ pub enum DecodeError {
 }
 
 impl DecodeError {
-    /// A field violates `rule`, a phrase that follows its name.
+    /// Builds the error for a field that violates `rule`, a phrase that follows the field's name in the message.
     pub(crate) fn invalid(field: &'static str, rule: &'static str) -> DecodeError {
         DecodeError::Invalid { field, rule }
     }
 
-    /// A field has an unknown enum value.
+    /// Builds the error for a field with an unknown enum value.
     pub(crate) fn unknown(field: &'static str, value: impl Into<u64>) -> DecodeError {
         DecodeError::UnknownValue { field, value: value.into() }
     }

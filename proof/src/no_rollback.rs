@@ -14,7 +14,7 @@ const VERSION: u8 = 1;
 /// Longest origin in bytes.
 const ORIGIN_BYTES_MAX: usize = 256;
 
-/// The largest log that a signer has signed under one origin.
+/// The last checkpoint that a signer signed for one log origin.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LastSignState {
     /// Origin that identifies the log.
@@ -61,7 +61,7 @@ pub fn may_sign(
 }
 
 impl LastSignState {
-    /// The record after signing `checkpoint`.
+    /// Returns the state to persist when signing `checkpoint`.
     pub fn of(checkpoint: &Checkpoint) -> LastSignState {
         let Checkpoint { origin, size, root } = checkpoint.clone();
         LastSignState { origin, size, root }

@@ -16,7 +16,7 @@ use crate::hash;
 pub const NOTE_BYTES_MAX: usize = 16 * 1024;
 /// Maximum signature lines per note.
 pub const NOTE_SIGNATURES_MAX: usize = 16;
-/// Kind of a signature by the log itself.
+/// Signature type byte of a log signature, as opposed to a cosignature.
 const KIND_LOG: u8 = 0x01;
 const KIND_COSIGNATURE: u8 = 0x04;
 /// The start of a signature line.
@@ -26,7 +26,7 @@ const STATEMENT_START: &[u8] = b"\0ledger node statement v1\0";
 const KEY_ID_LEN: usize = 4;
 const TIME_LEN: usize = 8;
 
-/// A text with signatures.
+/// A C2SP signed note: a text followed by signature lines.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SignedNote {
     /// The signed text, including the final newline.
@@ -38,7 +38,7 @@ pub struct SignedNote {
 /// One signature line.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NoteSignature {
-    /// The claimed signer.
+    /// Name of the signer, as claimed by the signature line.
     pub name: String,
     /// First bytes of the hash over name, kind and key.
     pub key_id: [u8; KEY_ID_LEN],
@@ -46,7 +46,7 @@ pub struct NoteSignature {
     pub signature: Vec<u8>,
 }
 
-/// A known key, whose signatures are checked.
+/// A trusted signer, whose signatures on a note are verified.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KnownSigner {
     /// Cosigner name, `<domain>/node/<node>`.
@@ -148,7 +148,7 @@ impl SignedNote {
         note.into_bytes()
     }
 
-    /// The checkpoint in the note.
+    /// Parses the note's text as a checkpoint.
     pub fn checkpoint(&self) -> Result<Checkpoint, NoteError> {
         Ok(Checkpoint::parse(&self.text)?)
     }
@@ -179,7 +179,7 @@ impl SignedNote {
         Ok(valid)
     }
 
-    /// True if a line claims to be the log's own signature, with any key.
+    /// True if a signature line claims to be the log signature, whichever key it uses.
     pub(crate) fn is_log_line(&self, line: &NoteSignature) -> bool {
         line.name == self.text.split('\n').next().unwrap_or_default()
     }

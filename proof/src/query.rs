@@ -13,7 +13,7 @@ use crate::display::{self, quoted};
 /// The query behind a verified result. `Display` gives a human-readable form that is safe to print.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Query {
-    /// The presence and value of these keys. Without keys, the block header alone.
+    /// A read of these keys. An empty list queries only the block header.
     Keys(Vec<StateKey>),
     /// All state keys that start with this prefix, tag included.
     List(Vec<u8>),
@@ -52,7 +52,7 @@ fn list_text(prefix: &[u8]) -> Option<String> {
     if parts.len() > fields.len() {
         return None;
     }
-    // A NUL terminates each field, so the last part is only the start of one.
+    // Each field ends with a NUL, so the last part is an incomplete field: a prefix.
     let (start, whole) = parts.split_last()?;
     let mut conditions: Vec<String> =
         fields.iter().zip(whole).map(|(field, part)| format!("{field} {}", quoted(part))).collect();
@@ -129,7 +129,7 @@ mod tests {
             start = end;
         }
         let texts: std::collections::BTreeSet<_> = prefixes.iter().map(|one| list(one)).collect();
-        // All relationships are the same list in both orders.
+        // The list of all relationships is the same by resource and by subject.
         assert_eq!(texts.len(), prefixes.len() - 1);
     }
 }

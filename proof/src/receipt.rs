@@ -38,7 +38,7 @@ pub enum TransactionChoice {
     Index(u32),
 }
 
-/// The requested transaction, from the client's own state.
+/// Identifies the transaction that a receipt must prove. Built by the client, never from the response.
 #[derive(Clone, Copy, Debug)]
 pub struct ReceiptRequest<'a> {
     /// Origin of the vault's log.
@@ -52,7 +52,7 @@ pub struct ReceiptRequest<'a> {
 /// The verified content of a receipt.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VerifiedReceipt {
-    /// The block, and the checkpoint to store before returning.
+    /// The verified block, with the checkpoint that the caller must persist.
     pub block: VerifiedBlock,
     /// The transaction with its outcomes.
     pub transaction: Transaction,
@@ -83,7 +83,7 @@ impl Receipt {
         Ok(VerifiedReceipt { block, transaction })
     }
 
-    /// The canonical bytes: the content of a receipt file.
+    /// Returns the canonical encoding of the receipt, which is also the receipt file format.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut writer = Writer::new(&mut bytes);

@@ -13,9 +13,9 @@ pub const RECORD_LEN: usize = 93;
 /// The committed data of one key. Contains only the hash of the value, which is stored separately.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Record {
-    /// The block that created the key, after its last deletion if there was one.
+    /// Height of the block that created the key, or recreated it after its last deletion.
     pub created_height: u64,
-    /// The block that last changed the key; an entity's version.
+    /// Height of the block that last modified the key. Serves as an entity's version.
     pub modified_height: u64,
     /// Index, in that block, of the last transaction that changed the key.
     pub modified_tx: u32,

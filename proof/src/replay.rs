@@ -25,11 +25,11 @@ use state::{Moment, State};
 pub use finding::{Finding, FindingKind};
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// Name of the client in `_system`'s own transactions.
+/// Client ID of the internal transactions of `_system`.
 const DIRECTORY_CLIENT: &str = "_system";
-/// Shard, term and index of the entry in the genesis of `_system`.
+/// Shard, term and index of the Raft entry that creates the genesis block of `_system`.
 const DIRECTORY_GENESIS: (u64, u64, u64) = (0, 5, 5);
-/// Positions in a log entry that are tried for a transaction of `_system`.
+/// Maximum positions within a Raft entry that are tried when recomputing the ID of a `_system` transaction.
 const ENTRY_POSITIONS_MAX: u32 = 65_536;
 
 /// The replay of one vault's chain.
@@ -40,9 +40,9 @@ pub struct Replay {
     clients: Clients,
     log: Frontier,
     tip_hash: Digest,
-    /// The last header that could be decoded.
+    /// Header of the last block that could be decoded.
     before: Option<BlockHeader>,
-    /// The state is known to differ from the headers.
+    /// True while the replayed state root differs from the one in the block headers.
     state_differs: bool,
     transactions: u64,
     operations: u64,
@@ -161,12 +161,12 @@ impl Replay {
         self.state.trie().iter()
     }
 
-    /// Transactions replayed.
+    /// Returns the number of replayed transactions.
     pub fn transaction_count(&self) -> u64 {
         self.transactions
     }
 
-    /// Operations replayed.
+    /// Returns the number of replayed operations.
     pub fn operation_count(&self) -> u64 {
         self.operations
     }
@@ -274,7 +274,7 @@ impl Replay {
         }
     }
 
-    /// Compares the state with the header. While it is known to differ, nothing more is reported.
+    /// Compares the replayed state with the header. A mismatch is reported once, until the roots match again.
     fn check_state(&mut self, header: &BlockHeader, findings: &mut Findings) {
         let (expected, found) = (self.state.root(), header.state_root);
         let keys = self.state.trie().len() as u64;
@@ -403,7 +403,7 @@ impl BlockRun {
     }
 }
 
-/// Compares the transactions with what the header commits to.
+/// Checks the block's transactions against the header's commitment to them.
 fn check_body<T: AsRef<[u8]>>(header: &BlockHeader, transactions: &[T], findings: &mut Findings) {
     let expected = transactions.len();
     if (findings.height == 0) != (expected == 0) {

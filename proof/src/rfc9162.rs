@@ -10,7 +10,7 @@ use crate::hash;
 /// Longest valid path: a log of 2^64 - 1 entries has 64 levels, and a consistency path one hash more.
 pub const PATH_LEN_MAX: usize = 65;
 
-/// Why a path is invalid.
+/// Why a Merkle inclusion or consistency proof is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum PathError {

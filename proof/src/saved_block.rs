@@ -14,7 +14,7 @@ use crate::transaction::{AppliedOperation, Transaction, tx_leaf, tx_root};
 const TRANSACTIONS_MAX: usize = 65_536;
 /// Maximum size of a decoded transaction in bytes: twice the request size limit.
 const TRANSACTION_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Bytes of the smallest transaction with its length: no client, no actor, one operation.
+/// Minimum encoded size of a transaction in bytes, with its length prefix: no client, no actor, one operation.
 const TRANSACTION_BYTES_MIN: usize = 4 + 44;
 
 /// A header, and the transactions that it commits to.
@@ -60,7 +60,7 @@ impl SavedBlock {
         }
     }
 
-    /// The violated rule, if no replica can have produced this block.
+    /// Returns the format rule that the block violates, if any.
     fn broken_rule(&self) -> Option<&'static str> {
         let SavedBlock { header, transactions } = self;
         let operations = || transactions.iter().flat_map(|transaction| &transaction.operations);
@@ -136,7 +136,7 @@ mod tests {
         })
     }
 
-    /// A block with these transactions and a header that commits to them.
+    /// Builds a block with these transactions and a header that commits to them.
     fn block(height: u64, flags: u32, transactions: Vec<Vec<AppliedOperation>>) -> SavedBlock {
         let transaction = |operations| Transaction {
             tx_id: TxId([1; 16]),

@@ -21,9 +21,9 @@ use crate::verified_list::{ListPage, ListReadRequest, VerifiedItem, VerifiedList
 use crate::verified_read::{ReadRequest, VerifiedRead, VerifiedReadResult};
 use crate::voter_search::{VoterSearch, log_origin};
 
-/// First bytes of a file with a read of the newest state.
+/// Magic bytes of a v1 proof file, which contains a read of the latest state.
 const MAGIC: [u8; 16] = *b"saved-proof/v1\0\0";
-/// Magic bytes of a file with any other kind of response.
+/// Magic bytes of a v2 proof file, which contains a receipt, a historical read or a list.
 const MAGIC_2: [u8; 16] = *b"saved-proof/v2\0\0";
 /// Maximum steps in a proof: the vault entity, the shard entity, the voter entities, and the read itself.
 const STEPS_MAX: usize = 4;
@@ -99,7 +99,7 @@ pub struct ListStep {
 /// The request and response that a saved proof file proves.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Subject {
-    /// Keys in the newest state. The last step of a v1 file.
+    /// A read of keys in the latest state, stored as the last step of a v1 file.
     Latest(Step),
     /// Kind 1: `namespace u64 ‖ vault u64 ‖ height u64 ‖ (0x01 ‖ 16 bytes id, or 0x02 ‖ u32 index) ‖ u32 len
     /// ‖ receipt`.
@@ -166,21 +166,21 @@ pub struct VerifiedItems {
 }
 
 impl VerifiedValues {
-    /// The query whose result is these values.
+    /// Returns the query that these values are the result of.
     pub fn query(&self) -> Query {
         Query::Keys(self.keys.clone())
     }
 }
 
 impl VerifiedTransaction {
-    /// The query whose result is this transaction.
+    /// Returns the query that this transaction is the result of.
     pub fn query(&self) -> Query {
         Query::Transaction { height: self.proved.block.header.height, index: self.index }
     }
 }
 
 impl VerifiedItems {
-    /// The query whose result is these items.
+    /// Returns the query that these items are the result of.
     pub fn query(&self) -> Query {
         Query::List(self.prefix.clone())
     }
@@ -197,7 +197,7 @@ impl VerifiedProof {
         }
     }
 
-    /// The block under which the result holds. Its header has the vault and the block time.
+    /// Returns the block that the result was proved against. Its header contains the vault and the block time.
     pub fn block(&self) -> &VerifiedBlock {
         match self {
             VerifiedProof::Values(values) => &values.proved.block,
@@ -280,7 +280,7 @@ impl SavedProof {
     }
 }
 
-/// The newest block at any height.
+/// Selects the latest block, without a minimum height.
 const LATEST: ReadHeight = ReadHeight::Latest { min_height: 0 };
 
 fn read_at(at_height: Option<u64>) -> ReadHeight {

@@ -76,7 +76,7 @@ pub fn tombstone_key(shard: ShardId, replica_id: ReplicaId) -> String {
     format!("tombstone/{shard}/{replica_id}")
 }
 
-/// Key of the recovery of a shard.
+/// Key of the record of a shard's quorum recovery.
 pub fn recovery_key(shard: ShardId) -> String {
     format!("recovery/{shard}")
 }
@@ -336,7 +336,7 @@ pub struct ShardEntity {
 }
 
 impl ShardEntity {
-    /// True during a change from one voter set to another.
+    /// True while a membership change is in progress.
     pub fn is_changing(&self) -> bool {
         self.replicas.iter().any(|replica| replica.in_old_set)
     }

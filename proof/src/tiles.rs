@@ -86,7 +86,7 @@ pub enum TileError {
 }
 
 impl LogPath {
-    /// Parses exactly the form that `Display` writes. Reads a bounded number of bytes.
+    /// Parses a log path in the canonical format that `Display` writes. Reads a bounded number of bytes.
     pub fn parse(path: &str) -> Result<LogPath, LogPathError> {
         if path.len() > PATH_BYTES_MAX {
             return Err(LogPathError::TooLong);
@@ -111,7 +111,7 @@ impl fmt::Display for LogPath {
 }
 
 impl LogResource {
-    /// Parses exactly the form that `Display` writes.
+    /// Parses a resource path in the canonical format that `Display` writes.
     pub fn parse(path: &str) -> Result<LogResource, LogPathError> {
         if path == "checkpoint" {
             return Ok(LogResource::Checkpoint);
@@ -167,7 +167,7 @@ impl Tile {
         is_legal.then_some(Tile { level, index, width })
     }
 
-    /// The level of its hashes: entries have level 0, and a hash of level `l` covers `256^l` entries.
+    /// Returns the tile's level. Entries have level 0, and a hash of level `l` covers `256^l` entries.
     pub fn level(&self) -> u8 {
         self.level
     }
@@ -187,7 +187,7 @@ impl Tile {
         self.width == TILE_WIDTH
     }
 
-    /// True if a log of `size` entries has all of its hashes. Such a tile never changes.
+    /// True if a log of `size` entries contains every hash of the tile. Such a tile never changes.
     pub fn is_in(&self, size: u64) -> bool {
         self.nodes().is_some_and(|(level, range)| range.end <= size >> level)
     }
@@ -400,7 +400,7 @@ mod tests {
             assert!(tile.is_in(size_min), "{tile:?}");
             assert!(tile.is_in(u64::MAX), "{tile:?}");
         }
-        // No log has entries beyond 64 bits, though a path can name them.
+        // A path can name entry indexes that overflow 64 bits, which no log contains.
         for tile in [
             tile(7, 0, 256),
             tile(7, 1, 1),

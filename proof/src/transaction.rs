@@ -77,7 +77,7 @@ pub struct Recovery {
 impl Transaction {
     /// Returns the canonical encoding of the transaction.
     pub fn encode(&self) -> Vec<u8> {
-        // Enough for a typical single write, which would otherwise reallocate six times.
+        // Preallocate for a typical single write, which would otherwise reallocate six times.
         let mut bytes = Vec::with_capacity(512);
         self.encode_into(&mut bytes);
         bytes
@@ -267,7 +267,7 @@ fn decode_condition(reader: &mut Reader<'_>) -> Result<Option<Condition>, Decode
     }))
 }
 
-/// Appends how a transaction is deduplicated.
+/// Appends the encoding of a transaction's deduplication mode.
 fn encode_dedup(writer: &mut Writer<'_>, dedup: &Dedup) {
     match dedup {
         Dedup::None => writer.u8(DEDUP_NONE),

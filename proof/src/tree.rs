@@ -58,10 +58,10 @@ const ALLOCATION_BYTES: usize = 16;
 /// Keys that are looked up in lockstep: enough to hide memory latency, and few enough that everything they touch stays
 /// in the nearest CPU caches.
 const PREFETCH_BATCH_KEYS: usize = 64;
-/// First byte of an anchor.
+/// Format version: the first byte of an encoded `TreeAnchor`.
 const ANCHOR_VERSION: u8 = 1;
 
-/// The entry point of a stored tree. Kept in the vault row, written with the pages.
+/// The root record of a stored state tree. Stored in the vault row, in the same batch as the tree's pages.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TreeAnchor {
     /// Height of the last block in the stored tree; keys of later blocks are reconciled.
@@ -77,7 +77,7 @@ pub struct TreeAnchor {
 }
 
 impl TreeAnchor {
-    /// The anchor of an empty tree.
+    /// Returns the root record of an empty tree.
     pub fn empty() -> TreeAnchor {
         TreeAnchor {
             height: 0,
@@ -88,7 +88,7 @@ impl TreeAnchor {
         }
     }
 
-    /// Encodes the anchor for storage.
+    /// Encodes the root record for storage.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(74);
         let mut writer = Writer::new(&mut bytes);
@@ -124,7 +124,7 @@ impl TreeAnchor {
     }
 }
 
-/// A branch and the side that the path takes there.
+/// One step of a path through the tree: a branch and the child that is taken.
 #[derive(Clone, Copy)]
 struct Step {
     branch: u32,
@@ -150,7 +150,7 @@ pub struct StateTree {
     path: Vec<Step>,
     /// Bytes of the keys of leaves, and of the prefixes and packed leaves of buckets.
     key_bytes: usize,
-    /// With more leaves than this, changed buckets are packed.
+    /// Leaf count above which the tree packs modified buckets to save memory.
     pack_above_leaves: u64,
 }
 
@@ -175,7 +175,7 @@ impl StateTree {
         }
     }
 
-    /// The tree as of the anchor's flush, with nothing loaded.
+    /// Opens the stored tree that the root record refers to. Pages are loaded lazily.
     pub fn open(anchor: &TreeAnchor) -> StateTree {
         let mut tree = StateTree::empty();
         tree.next_page_id = anchor.next_page_id;
@@ -380,7 +380,7 @@ impl StateTree {
         self.set_slot(sibling, hashes[side], stale);
     }
 
-    /// Marks the path: the subtree at its end changed and has `change` more leaves.
+    /// Marks the hashes on the current path as stale, and adjusts its leaf counts by `change`.
     fn mark_path(&mut self, change: i64) {
         let add =
             |count: u64| count.checked_add_signed(change).expect("leaf counts do not underflow");

@@ -23,7 +23,7 @@ const VOTER_BYTES_MIN: usize = 42;
 const THRESHOLD_MAJORITY: u8 = 1;
 const THRESHOLD_FIXED: u8 = 2;
 
-/// How many voters of a set must have cosigned.
+/// The signature threshold: how many voters of a set must cosign a checkpoint.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Threshold {
     /// More than half of the voters.
@@ -56,7 +56,7 @@ pub struct TrustBundle {
     pub expires_at: u64,
     /// The epoch in the origin of `_system`'s log.
     pub system_log_epoch: u64,
-    /// How many voters must have cosigned.
+    /// The signature threshold: how many voters must cosign a checkpoint.
     pub threshold: Threshold,
     /// Lower bound for the threshold, also in small sets; at least 1.
     pub floor: u16,
@@ -256,7 +256,7 @@ impl TrustBundle {
         known
     }
 
-    /// The canonical bytes: the value of `_system`'s `bundle/<n>` and the content of a bundle file.
+    /// Returns the canonical encoding, as stored in `_system` under `bundle/<n>` and in trust bundle files.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut writer = Writer::new(&mut bytes);
@@ -328,7 +328,7 @@ impl TrustBundle {
     }
 }
 
-/// Why lines of a note do not count for a set, given the valid ones.
+/// Counts, by reason, the signature lines of a note that do not count for a voter set.
 fn left_out(
     note: &SignedNote,
     valid: &[Cosignature],
@@ -479,7 +479,7 @@ mod tests {
         let none =
             CountError::TooFew { counted: 0, required: 1, left_out: IgnoredSignatures::default() };
         assert_eq!(none.to_string(), "too few valid cosignatures: got 0, need 1");
-        // During a change, a voter of the other set is unknown to the set that came closest.
+        // During a membership change, a voter of the other set counts as an unknown key for the best-matching set.
         let sets = [set(&[4, 6, 7, 8, 9]), set(&[1, 2, 3])];
         assert_eq!(count(lines, &sets), one_of_two(left_out));
     }

@@ -40,7 +40,7 @@ pub struct VerifiedList {
     pub page: ListPage,
 }
 
-/// The requested list, from the client's own state.
+/// Identifies the list that a response must prove. Built by the client, never from the response.
 #[derive(Clone, Copy, Debug)]
 pub struct ListReadRequest<'a> {
     /// Origin of the vault's log.

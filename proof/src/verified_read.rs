@@ -38,7 +38,7 @@ pub struct ReadItem {
     pub value: Option<Vec<u8>>,
 }
 
-/// The request, from the client's own state.
+/// Identifies the keys and block that a response must prove. Built by the client, never from the response.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadRequest<'a> {
     /// The vault's log: configured domain and vault, and its known log epoch.
@@ -102,7 +102,7 @@ impl VerifiedRead {
         Ok(VerifiedReadResult { block, values })
     }
 
-    /// The canonical bytes: the content of a proof file.
+    /// Returns the canonical encoding of the response.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut writer = Writer::new(&mut bytes);

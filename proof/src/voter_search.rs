@@ -12,7 +12,7 @@ use crate::system_entity::{
 use crate::trust::{TrustBundle, Voter, VoterSet};
 use crate::verified_read::VerifiedValue;
 
-/// The search for a vault's voters. Each step reads entities of `_system` that the step before names.
+/// State machine that resolves a vault's voters. Each step reads `_system` entities named by the previous step.
 #[derive(Clone, Debug)]
 #[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub enum VoterSearch {

@@ -195,7 +195,7 @@ fn read_rejects_every_modified_byte() {
     let read = vault.read(&keys, Some(known.size));
     let honest = read.verify(&request, &trust, Some(&known)).unwrap();
     let bytes = read.encode();
-    // The log's own line never counts: with another name it becomes an unknown signer's line, which changes nothing.
+    // The log signature never counts towards the threshold. Under another name it is ignored as an unknown signer's.
     let is_log_line = |offset: usize| {
         let start = bytes.windows(3).position(|part| part == "\u{2014}".as_bytes()).unwrap();
         let len = bytes[start..].iter().position(|byte| *byte == b'\n').unwrap();

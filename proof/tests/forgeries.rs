@@ -43,7 +43,7 @@ fn history(blocks: u64, differs: u64, variant: &[u8]) -> Vault {
     vault
 }
 
-/// The sides of a leaf's path from the bottom up, by the definition of the tree.
+/// Reference implementation: the side taken at each branch on a leaf's path, from the bottom up.
 fn sides(index: usize, size: usize) -> Vec<bool> {
     if size == 1 {
         return Vec::new();
@@ -196,7 +196,7 @@ fn checkpoint_advance_requires_matching_consistency_proof() {
             let rejected = with(Some(ConsistencyProof { from_size: size, path }));
             assert!(matches!(rejected, Err(VerifyError::Fork(_))), "{size}: {place}");
         }
-        // A client without a checkpoint accepts no path as proof of anything.
+        // A client without a stored checkpoint rejects every consistency proof.
         let unexpected = VerifyError::ConsistencyUnexpected { from_size: size };
         assert_eq!(verify(&grown, &honest, None), Err(unexpected));
     }
@@ -336,7 +336,7 @@ proptest! {
 proptest! {
     #[test]
     fn state_key_field_boundaries_are_unambiguous(text in "[a-c]{3,6}", cuts in [1..5usize, 1..5]) {
-        // The same letters, split into resource, relation and subject at every two positions.
+        // Split the same string into resource, relation and subject at every pair of positions.
         let cut = |first: usize, second: usize| {
             let parts = [&text[..first], &text[first..second], &text[second..]];
             StateKey::by_resource(parts[0], parts[1], parts[2])
@@ -386,7 +386,7 @@ proptest! {
         };
         let bytes = transaction.encode();
         prop_assert_eq!(Transaction::decode(&bytes), Ok(transaction.clone()));
-        // One byte moved across each boundary.
+        // Move one byte across each field boundary.
         let mut others = Vec::new();
         if let Some(last) = client.chars().last() {
             let actor = format!("{last}{actor}");

@@ -152,7 +152,7 @@ impl State {
         self.tree.prove(key, &self.rows).unwrap()
     }
 
-    /// The proof that `key`, which is present, is present.
+    /// Builds the ICS23 existence proof of a present key.
     fn existence(&mut self, key: &[u8]) -> Existence {
         let proof = self.prove(key);
         assert_eq!(proof.leaf_key, key);
@@ -166,7 +166,7 @@ impl State {
         Case::present(&name, self.root(), key, &existence.value, existence.encode())
     }
 
-    /// The honest proof that `key`, which is absent, is absent.
+    /// Builds the ICS23 non-existence proof of an absent key.
     fn absence(&mut self, key: &[u8]) -> NonExistence {
         assert_eq!(self.prove(key).verify(&self.root(), key), Ok(Presence::Absent));
         let left = self.rows.0.range(..key.to_vec()).next_back().map(|(key, _)| key.clone());
@@ -196,8 +196,8 @@ impl State {
     }
 }
 
-/// A state of 40 keys, for attacks.
-fn forty() -> State {
+/// Builds a state with 40 keys for the forgery tests.
+fn state_with_forty_keys() -> State {
     State::new(&some_keys(40))
 }
 
@@ -227,7 +227,7 @@ fn existence_and_non_existence_verify_for_all_tree_sizes() {
 #[ignore = "make test-all"]
 fn non_existence_lacks_left_neighbor_only_without_descriptor() {
     // Key 0x00 is the smallest possible key, so in a vault nothing is absent before it.
-    let mut state = forty();
+    let mut state = state_with_forty_keys();
     let absence = state.absence(&[0x00, 0x00]);
     assert_eq!(absence.left.unwrap().key, StateKey::descriptor().as_bytes());
     let mut headless = State::new(&some_keys(40)[1..]);
@@ -242,7 +242,7 @@ fn non_existence_lacks_left_neighbor_only_without_descriptor() {
 #[test]
 #[ignore = "make test-all"]
 fn non_existence_with_non_adjacent_leaves_is_rejected() {
-    let mut state = forty();
+    let mut state = state_with_forty_keys();
     let keys = state.keys();
     let mut cases = Vec::new();
     for (place, gap) in [(0, 2), (3, 2), (10, 5), (20, 19), (0, 39)] {
@@ -261,7 +261,7 @@ fn non_existence_with_non_adjacent_leaves_is_rejected() {
 #[test]
 #[ignore = "make test-all"]
 fn non_existence_with_omitted_neighbor_is_rejected() {
-    let mut state = forty();
+    let mut state = state_with_forty_keys();
     let keys = state.keys();
     let mut cases = Vec::new();
     for place in [1, 5, 20, 38] {
@@ -277,7 +277,7 @@ fn non_existence_with_omitted_neighbor_is_rejected() {
 #[test]
 #[ignore = "make test-all"]
 fn non_existence_of_present_key_is_rejected() {
-    let mut state = forty();
+    let mut state = state_with_forty_keys();
     let keys = state.keys();
     let mut cases = Vec::new();
     for place in [0, 7, 20, 39] {
@@ -299,8 +299,11 @@ fn non_existence_of_present_key_is_rejected() {
     check("own_leaf", &cases);
 }
 
-/// A modified proof of presence.
-fn changed(proof: &[u8], change: impl FnOnce(&mut ics23::ExistenceProof)) -> Vec<u8> {
+/// Applies `change` to an encoded existence proof.
+fn modify_existence_proof(
+    proof: &[u8],
+    change: impl FnOnce(&mut ics23::ExistenceProof),
+) -> Vec<u8> {
     let proof = CommitmentProof::decode(proof).unwrap();
     let Some(Proof::Exist(mut existence)) = proof.proof else { panic!("not a proof of presence") };
     change(&mut existence);
@@ -314,14 +317,14 @@ fn leaf(proof: &mut ics23::ExistenceProof) -> &mut LeafOp {
 #[test]
 #[ignore = "make test-all"]
 fn existence_with_leaf_branch_confusion_is_rejected() {
-    let mut state = forty();
+    let mut state = state_with_forty_keys();
     let (root, key) = (state.root(), state.keys()[9].clone());
     let honest = state.existence(&key);
     // The hash input of the top branch is 0x02, the bit and two hashes; that of a leaf has the same length. The leaf op
     // lets the forger choose its prefix, if that starts as the spec requires.
     let top = honest.path.last().unwrap().clone();
     let pose = |prefix: Vec<u8>| {
-        changed(&honest.encode(), |proof| {
+        modify_existence_proof(&honest.encode(), |proof| {
             leaf(proof).prefix = prefix;
             (proof.key, proof.value) = (b"forged".to_vec(), b"forged".to_vec());
             proof.path.clear();
@@ -336,7 +339,7 @@ fn existence_with_leaf_branch_confusion_is_rejected() {
         .map(|prefix| case("a branch as a leaf", b"forged", b"forged", pose(prefix)))
         .collect();
     // The reverse: bytes of the leaf are used as a step's prefix, its last hash as the child.
-    let as_step = changed(&honest.encode(), |proof| {
+    let as_step = modify_existence_proof(&honest.encode(), |proof| {
         let mut prefix = vec![0, 0x20];
         prefix.extend(hash::plain(&key).0);
         prefix.push(0x20);
@@ -346,7 +349,7 @@ fn existence_with_leaf_branch_confusion_is_rejected() {
     check("posing", &cases);
 }
 
-/// The export's spec, but for a tree whose leaves contain the plain key.
+/// Returns the exported proof spec, modified for a tree whose leaves contain unhashed keys.
 fn spec_with_plain_keys() -> Vec<u8> {
     let mut spec = ProofSpec::decode(&spec()[..]).unwrap();
     spec.leaf_spec.as_mut().unwrap().prehash_key = 0;
@@ -368,7 +371,7 @@ fn existence_of_key_suffix_is_rejected_with_prehashed_keys() {
     let mut prefix = vec![0, u8::try_from(long.len()).unwrap()];
     prefix.extend(front.as_bytes());
     let forge = |honest: &[u8], prehash_key| {
-        changed(honest, |proof| {
+        modify_existence_proof(honest, |proof| {
             leaf(proof).prefix = prefix.clone();
             leaf(proof).prehash_key = prehash_key;
             proof.key = forged.as_bytes().to_vec();
@@ -382,7 +385,8 @@ fn existence_of_key_suffix_is_rejected_with_prehashed_keys() {
     plain_leaf.push(0x20);
     plain_leaf.extend(hash::plain(&value).0);
     let plain_root = hash::leaf(&plain_leaf);
-    let plain_honest = changed(&honest.encode(), |proof| leaf(proof).prehash_key = 0);
+    let plain_honest =
+        modify_existence_proof(&honest.encode(), |proof| leaf(proof).prehash_key = 0);
     let plain_forged = forge(&honest.encode(), 0);
     check_under(
         "tail_of_plain_keys",
@@ -441,7 +445,7 @@ fn duplicate_key_passes_ics23_but_fails_native_verification() {
 #[test]
 #[ignore = "make test-all"]
 fn proof_with_flipped_bit_is_rejected() {
-    let mut state = forty();
+    let mut state = state_with_forty_keys();
     let key = state.keys()[9].clone();
     let absent = [&key[..], &[0]].concat();
     let (existence, absence) = (state.existence(&key), state.absence(&absent));
@@ -471,7 +475,7 @@ fn proof_with_flipped_bit_is_rejected() {
     check("changed_bytes", &cases);
 }
 
-/// The proof with one bit flipped, once for each byte of its parts.
+/// Returns corrupted copies of the proof, each with a bit flipped in a different byte.
 fn changed_bytes(honest: &Existence) -> Vec<Existence> {
     let mut all = Vec::new();
     let mut flip = |bytes: fn(&mut Existence, usize) -> &mut [u8], part: usize| {

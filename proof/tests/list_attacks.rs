@@ -22,7 +22,7 @@ fn refs(keys: &[Vec<u8>]) -> Vec<&[u8]> {
     keys.iter().map(Vec::as_slice).collect()
 }
 
-/// The result of a plain filter of the rows at this time.
+/// Returns the expected items at this time, computed by filtering the state rows.
 fn expected(vault: &Vault, prefix: &[u8], time: u64) -> Vec<ListItem> {
     let rows = vault.rows.0.iter().filter(|(key, _)| key.starts_with(prefix));
     let items = rows.map(|(key, (record, _))| ListItem { key: key.clone(), record: *record });
@@ -43,8 +43,8 @@ fn page(proof: &ListProof) -> PageProof {
     }
 }
 
-/// A list whose first two pages were accepted, of two new leaves each; more follow.
-fn two_pages_on(vault: &mut Vault, prefix: &[u8]) -> (ListCheck, Vec<ListProof>) {
+/// Starts a list and accepts its first two pages, of two new leaves each. More pages remain.
+fn list_after_two_pages(vault: &mut Vault, prefix: &[u8]) -> (ListCheck, Vec<ListProof>) {
     let pages = vault.list(prefix, 2);
     assert!(pages.len() > 3, "{} pages", pages.len());
     let mut check = ListCheck::new(vault.tree.root(), prefix, 0).expect("a legal prefix");
@@ -63,7 +63,7 @@ fn reject(check: &mut ListCheck, reply: PageProof, honest: &ListProof) -> ListEr
     rejected
 }
 
-/// Every run of leaves with honest sides, presented as each of the lists.
+/// Presents every contiguous range of leaves, with valid sibling hashes, as the proof of each list.
 #[test]
 fn list_accepts_only_exact_run_of_leaves() {
     let mut vault = list_vault();
@@ -269,7 +269,7 @@ fn list_rejects_forged_last_page() {
 fn list_rejects_page_from_other_root() {
     let mut vault = list_vault();
     let prefix = [&[2], &b"document:"[..]].concat();
-    let (check, pages) = two_pages_on(&mut vault, &prefix);
+    let (check, pages) = list_after_two_pages(&mut vault, &prefix);
     let before = vault.tree.root();
     vault.commit(&[Change::Grant("document:9", "viewer", "user:z")]);
     assert_ne!(vault.tree.root(), before);
@@ -291,7 +291,7 @@ fn list_rejects_page_that_skips_or_repeats() {
     let mut vault = list_vault();
     let prefix = [&[2], &b"document:"[..]].concat();
     let keys = keys_of(&vault, &prefix);
-    let (mut check, pages) = two_pages_on(&mut vault, &prefix);
+    let (mut check, pages) = list_after_two_pages(&mut vault, &prefix);
     let kept = 3;
     assert_eq!(check.kept_key(), Some(&keys[kept][..]));
     let mut try_run = |keys: &[Vec<u8>]| {
@@ -408,7 +408,7 @@ fn list_drops_expired_items_only_after_verification() {
     }
     let counts = [0, NOW - 2, NOW - 1, NOW + 50].map(|time| expected(&vault, &prefix, time).len());
     assert_eq!(counts, [4, 3, 2, 1]);
-    // Omitting an expired item, as a helpful server might, breaks the proof.
+    // Omitting an expired item invalidates the proof.
     let mut tidied = whole(&mut vault, &prefix);
     tidied.leaves.remove(1);
     let claim = [ListProof::Whole(tidied)];

@@ -213,7 +213,7 @@ fn hexes(digests: &[Digest]) -> Vec<String> {
     digests.iter().map(|digest| hex::encode(digest.0)).collect()
 }
 
-/// The claims about a tree, in the format of the Python checks.
+/// Serializes the claims about a tree in the input format of the Python checkers.
 fn shown(checked: &CheckedTree) -> Value {
     let inclusion = checked.inclusion.iter().map(|(claim, _)| {
         let InclusionClaim { size, index, leaf, path, root } = claim;

@@ -85,7 +85,7 @@ fn list(digests: &[Digest]) -> Value {
     json!(digests.iter().map(Digest::to_string).collect::<Vec<_>>())
 }
 
-/// The honest bytes, followed by corrupted variants that must be rejected.
+/// Returns the valid encoding, followed by corrupted variants that must be rejected.
 fn with_corruption(
     name: &str,
     honest: &[u8],
@@ -672,7 +672,7 @@ fn rejected_lists(vault: &mut crate::fixture::Vault) -> Vec<Value> {
     vectors
 }
 
-/// Changes of a whole list and of a paged one; a change that does not apply has no effect.
+/// Mutations of a single-proof list and of a paginated list. A mutation that does not apply is a no-op.
 fn corrupt_lists() -> Vec<ListCorruption> {
     fn page(pages: &mut [ListProof], change: impl Fn(&mut PageProof)) {
         for page in pages {

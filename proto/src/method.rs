@@ -167,7 +167,7 @@ table! {
     VERIFIED_LIST: VaultLeader, Reads, Read;
     GET_RECEIPT: VaultLeader, Reads, Read;
     GET_CHECKPOINT: VaultLeader, Reads, Verify;
-    /// With both sizes given, any replica can serve it too.
+    /// If the request specifies both log sizes, any replica can serve it.
     GET_CONSISTENCY_PROOF: VaultLeader, Reads, Verify;
     GET_TRUST_BUNDLE: SystemLeader, Reads, Anyone;
     WATCH_CHANGES: AnyReplica, Reads, Read;

@@ -118,7 +118,7 @@ bytes_id!(
 );
 
 bytes_id!(
-    /// A transaction. The node that receives the request chooses the ID.
+    /// Transaction ID, chosen by the node that receives the request.
     TxId, 16
 );
 
@@ -155,13 +155,13 @@ pub struct VaultRef {
 }
 
 impl VaultRef {
-    /// The chain of `_system`: namespace 0, vault 0.
+    /// The `_system` vault: namespace 0, vault 0.
     pub const SYSTEM: VaultRef = VaultRef { namespace: NamespaceId(0), vault: VaultId(0) };
 
     /// Length of the encoded form in bytes.
     pub const LEN: usize = 16;
 
-    /// Names vault `vault` of namespace `namespace`.
+    /// Creates a reference to vault `vault` of namespace `namespace`.
     pub fn new(namespace: u64, vault: u64) -> VaultRef {
         VaultRef { namespace: NamespaceId(namespace), vault: VaultId(vault) }
     }

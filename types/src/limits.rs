@@ -37,7 +37,7 @@ pub const RESPONSE_BYTES_MAX: usize = 32 * 1024 * 1024;
 pub const PAGE_TOKEN_BYTES_MAX: usize = 4096;
 /// Maximum headers in the chain proof of one response.
 pub const CHAIN_HEADERS_MAX: usize = 1000;
-/// A failed condition shows the current value only up to this many bytes.
+/// Maximum size in bytes of the current value that a failed condition returns.
 pub const CONDITION_VALUE_BYTES_MAX: usize = 1024;
 /// Longest deadline honored, in milliseconds; longer ones are shortened to it.
 pub const DEADLINE_MS_MAX: u64 = 60_000;
@@ -46,20 +46,20 @@ pub const DEADLINE_MS_DEFAULT: u64 = 10_000;
 
 /// Concurrent requests on one connection; further ones wait in the client.
 pub const STREAMS_PER_CONNECTION_MAX: usize = 4096;
-/// Open watches of one node, including those that it forwards to another node. Lower than the streams of a connection,
-/// so that watches alone never exhaust a connection between two nodes.
+/// Maximum open watches per node, including forwarded ones. Lower than the stream limit of a connection, so that
+/// watches alone never exhaust a connection between two nodes.
 pub const WATCHES_PER_NODE_MAX: usize = 2048;
 /// Maximum in-flight writes on one write stream. At the limit, the server stops reading until one completes.
 pub const STREAM_WRITES_MAX: usize = 1024;
-/// Bytes of the writes in progress on one write stream; a larger write is processed alone.
+/// Maximum bytes of in-flight writes per write stream. A larger write is processed alone.
 pub const STREAM_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Open write streams of one node, and separately its open imports, exports and server reflection streams. Includes
-/// those that it forwards to another node.
+/// Maximum open write streams per node, including forwarded ones. The same limit applies separately to imports, exports
+/// and server reflection streams.
 pub const DATA_STREAMS_PER_NODE_MAX: usize = 512;
 /// Idle timeout of a stream in milliseconds. A stream is idle if nothing arrived and nothing is in flight, or if its
 /// client is not reading.
 pub const STREAM_IDLE_MS_MAX: u64 = 60_000;
-/// Milliseconds for which a watch's messages may wait for its client to read them.
+/// Timeout in milliseconds for a client to read the pending messages of its watch.
 pub const WATCH_UNREAD_MS_MAX: u64 = 30_000;
 /// A chunk of an export ends once it reaches this many bytes.
 pub const EXPORT_CHUNK_BYTES: usize = 2 * 1024 * 1024;

@@ -10,7 +10,7 @@ pub enum Operation {
         value: Vec<u8>,
         /// Expiry time in Unix seconds, after which the entity counts as absent; 0 means never.
         expires_at: u64,
-        /// Must hold before the write; if it fails, the whole transaction fails.
+        /// Precondition of the write. If it does not hold, the whole transaction fails.
         condition: Option<Condition>,
     },
     /// Deletes an entity; a missing one is a no-op with its own outcome.

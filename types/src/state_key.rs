@@ -33,12 +33,12 @@ impl StateKey {
         StateKey::join(TAG_ENTITY, &[key])
     }
 
-    /// The key of a relationship among those of its resource.
+    /// Returns the key of a relationship in the index by resource.
     pub fn by_resource(resource: &str, relation: &str, subject: &str) -> StateKey {
         StateKey::join(TAG_BY_RESOURCE, &[resource, relation, subject])
     }
 
-    /// The key of a relationship among those of its subject.
+    /// Returns the key of a relationship in the index by subject.
     pub fn by_subject(resource: &str, relation: &str, subject: &str) -> StateKey {
         StateKey::join(TAG_BY_SUBJECT, &[subject, resource, relation])
     }
@@ -100,7 +100,7 @@ impl StateKey {
         &self.0
     }
 
-    /// The entity key this state key names, if it names one.
+    /// Returns the entity key, or `None` if this is not the state key of an entity.
     pub fn as_entity(bytes: &[u8]) -> Option<&str> {
         match bytes.split_first() {
             Some((&TAG_ENTITY, key)) => std::str::from_utf8(key).ok(),

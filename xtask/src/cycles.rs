@@ -10,7 +10,7 @@ use crate::{Finding, TextFile};
 
 /// Path of the document that contains the table of import cycles.
 pub const PAGE: &str = "DESIGN.md";
-/// A part of the sentence before the table.
+/// Text that locates the table of cycles: part of the sentence that precedes it.
 const TABLE: &str = "form import cycles";
 /// Maximum length of a chain of re-exports that is followed.
 const EXPORTS_MAX: usize = 8;
@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     /// The findings for these files of one crate, given these table rows.
-    fn found(rows: &str, files: &[(&str, &str)]) -> Vec<String> {
+    fn cycle_findings(rows: &str, files: &[(&str, &str)]) -> Vec<String> {
         let file = |path: &str, text: &str| TextFile { path: path.into(), text: text.into() };
         let page = format!("Files that {TABLE}:\n\n{rows}\n## Next\n\n| `a/src/` | else |\n");
         let texts: Vec<TextFile> =
@@ -235,11 +235,14 @@ mod tests {
             ("three/mod.rs", "use std::fmt;\nuse crate::{\n    one::{self, One},\n    x,\n};"),
         ];
         let cycle = "a/src/one.rs: import cycle with a/src/three/mod.rs, a/src/two.rs; break it, or add it to DESIGN.md";
-        assert_eq!(found("", &files), [cycle]);
-        assert_eq!(found("| `a/src/one.rs`, `a/src/t` | a reason |", &files), [""; 0]);
-        assert_eq!(found("| `a/src/one.rs`, `a/src/two.rs` | a reason |", &files).len(), 2);
+        assert_eq!(cycle_findings("", &files), [cycle]);
+        assert_eq!(cycle_findings("| `a/src/one.rs`, `a/src/t` | a reason |", &files), [""; 0]);
         assert_eq!(
-            found("| `a/src/`, `b/src/` | a reason |", &files).len(),
+            cycle_findings("| `a/src/one.rs`, `a/src/two.rs` | a reason |", &files).len(),
+            2
+        );
+        assert_eq!(
+            cycle_findings("| `a/src/`, `b/src/` | a reason |", &files).len(),
             1,
             "one path is wrong"
         );
@@ -253,8 +256,8 @@ mod tests {
             ("two.rs", "#[cfg(test)]\nmod tests {\n    use crate::one;\n}\n"),
             ("two/tests.rs", "use crate::one;"),
         ];
-        assert_eq!(found("", &files), [""; 0]);
+        assert_eq!(cycle_findings("", &files), [""; 0]);
         let gone = "DESIGN.md: a/src/one.rs do not import each other any more";
-        assert_eq!(found("| `a/src/one.rs` | a reason |", &files), [gone]);
+        assert_eq!(cycle_findings("| `a/src/one.rs` | a reason |", &files), [gone]);
     }
 }

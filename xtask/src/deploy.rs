@@ -204,7 +204,7 @@ fn service_messages(service: &Value, ports: &[String]) -> Vec<String> {
     messages
 }
 
-/// The value a setting has in the container: what the manifest sets, else the default.
+/// Returns the effective value of a setting in the container: the manifest's value, or the default.
 fn effective(container: &Value, settings: &[Setting], env: &str) -> String {
     let set = list(container, "env").iter().find(|entry| text(entry, &["name"]) == env);
     let default = settings.iter().find(|setting| setting.env == env).map(|s| s.default.clone());
@@ -266,7 +266,7 @@ mod tests {
     }
 
     /// Findings for the shipped manifests after a replacement in all of them.
-    fn after(from: &str, to: &str) -> String {
+    fn findings_after_replacing(from: &str, to: &str) -> String {
         let all = [STATEFUL_SET, HEADLESS, CLIENT, POLICY, CILIUM_POLICY];
         assert!(from.is_empty() || all.iter().any(|text| text.contains(from)), "{from} is gone");
         let manifests = all.map(|text| TextFile {
@@ -279,7 +279,7 @@ mod tests {
 
     #[test]
     fn shipped_manifests_pass() {
-        assert_eq!(after("", ""), "");
+        assert_eq!(findings_after_replacing("", ""), "");
     }
 
     #[test]
@@ -310,7 +310,7 @@ mod tests {
             ("port: \"9090\"", "port: \"9091\"", "blocks prometheus from port 9090"),
             ("metadata:", "metadata: [", "m.yaml:"),
         ] {
-            let findings = after(from, to);
+            let findings = findings_after_replacing(from, to);
             assert!(findings.contains(message), "{from} -> {to} gave {findings:?}");
         }
     }

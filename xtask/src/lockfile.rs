@@ -37,10 +37,14 @@ pub fn check(file: &TextFile) -> Vec<Finding> {
     let Some(packages) = packages.filter(|packages| !packages.is_empty()) else {
         return vec![Finding::new(&file.path, "pins no packages")];
     };
-    packages.iter().filter_map(complaint).map(|message| Finding::new(&file.path, message)).collect()
+    packages
+        .iter()
+        .filter_map(package_violation)
+        .map(|message| Finding::new(&file.path, message))
+        .collect()
 }
 
-fn complaint(package: &toml::Value) -> Option<String> {
+fn package_violation(package: &toml::Value) -> Option<String> {
     let field = |name: &str| package.get(name).and_then(toml::Value::as_str);
     let (Some(name), Some(version)) = (field("name"), field("version")) else {
         return Some("a package without name or version".to_owned());

@@ -83,7 +83,7 @@ mod tests {
         let chosen = |name| named(&all, module, name);
         assert_eq!(chosen("").unwrap(), all);
         assert_eq!(chosen("loss").unwrap(), ["cluster::drill::disk_loss"]);
-        // The module's name is part of every test name, and must not match.
+        // The module name is part of every test name, so a filter must not match it.
         for wrong in ["disk_losss", "drill", "cluster::drill::full_disks"] {
             let rejection = chosen(wrong).unwrap_err().to_string();
             let expected =

@@ -19,7 +19,7 @@ fn write_program(path: &Path, commands: &str) {
     fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
 }
 
-/// Source files of the crate: more than there are groups, so that most share one.
+/// Number of source files in the crate. Exceeds the number of compilation groups, so that most files share a group.
 const FILES: usize = 30;
 
 /// Shell condition: true if the compiler is called for an object file.

@@ -13,7 +13,7 @@ fn set_up(programs: &[&str]) -> (bool, String) {
     let path = machine.path().join("programs");
     fs::create_dir(&path).unwrap();
     for program in programs {
-        // The script only checks that it exists.
+        // The script only checks that the program exists.
         symlink("/bin/sh", path.join(program)).unwrap();
     }
     let old_bash = machine.path().join("old_bash");

@@ -432,7 +432,8 @@ mod tests {
                 + sizes.state_path
                 + sizes.leaf
                 + sizes.value;
-            // The magic, lengths of checkpoint, two paths, items, steps and key, and the flags; a value has a length.
+            // Framing: the magic bytes, the flags, and the length prefixes of the checkpoint, paths, items, steps, key
+            // and value.
             let consistency = if sizes.consistency == 0 { 0 } else { 2 };
             let value = if sizes.value == 0 { 0 } else { 4 };
             let framing = 16 + 2 + 2 + 1 + consistency + 2 + 2 + 2 + 1 + value;

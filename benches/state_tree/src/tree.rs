@@ -23,7 +23,7 @@ const FILL_BATCH: u64 = 10_000;
 /// Flush policy for tree pages.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FlushPolicy {
-    /// Matches a node's default settings.
+    /// Writes pages behind the state rows, with a node's default flush thresholds.
     Behind,
     EveryBatch,
 }

@@ -7,7 +7,7 @@ use ledger_proof::{Record, hash};
 /// First words of entity keys.
 const KINDS: [&str; 8] =
     ["account", "document", "folder", "group", "invoice", "project", "session", "user"];
-/// Follows the identifier, truncated to the wanted length.
+/// Filler text that follows the identifier in a key, truncated to the target key length.
 const DETAIL: &str = "settings/notifications/email";
 
 /// A state key of an entity, 30 to 60 bytes long. Neighboring numbers give distant keys.
@@ -44,7 +44,7 @@ impl Draw {
         Draw { keys, state: 0x5eed }
     }
 
-    /// One number below the number of keys.
+    /// Returns a random key number.
     pub(crate) fn one(&mut self) -> u64 {
         self.state += 1;
         mix(self.state) % self.keys

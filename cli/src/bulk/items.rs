@@ -74,7 +74,7 @@ fn object(text: &str) -> Result<Map<String, Value>, Fault> {
 pub(super) fn read_json(text: &str) -> Result<Item, Fault> {
     let mut fields = object(text)?;
     let item = if fields.contains_key("key") {
-        // `list` and `export` add it to the output; it is not part of the entity.
+        // `list` and `export` print a `version` field, which is not part of an imported entity.
         fields.remove("version");
         entity(&mut fields)?
     } else if PARTS.iter().any(|name| fields.contains_key(*name)) {

@@ -104,7 +104,7 @@ pub(crate) async fn run(options: &AuditOptions, global: &GlobalOptions) -> Resul
         true => Event::Report { report: &report }.print(),
         false => report::show(global.format(), &audit, &report),
     }
-    ended(&audit)
+    exit_status(&audit)
 }
 
 /// Maps a failed namespace lookup to the audit's exit code.
@@ -116,7 +116,7 @@ fn lookup_failure(error: ClientError) -> Failure {
 }
 
 /// Maps the audit's outcome to an exit code.
-fn ended(audit: &Audit) -> Result<(), Failure> {
+fn exit_status(audit: &Audit) -> Result<(), Failure> {
     let first_blocker = || audit.blockers().first().map_or(String::new(), ToString::to_string);
     match audit.outcome() {
         AuditOutcome::Verified => Ok(()),

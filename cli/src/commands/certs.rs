@@ -48,7 +48,7 @@ async fn dev(options: &DevOptions, global: &GlobalOptions) -> Result<(), Failure
     }
     let authority = authority().map_err(|error| unusable(&error))?;
     let names = LOCAL_NAMES.map(str::to_owned).into_iter().chain(options.names.iter().cloned());
-    // Issued first, so that an invalid name or a concurrent run fails before anything is written.
+    // Issue the certificate first, so that an invalid name or a concurrent run fails before anything is written.
     issue(&directory.join("node"), names.collect(), &authority)?;
     for client in CLIENTS {
         issue(&directory.join(client), vec![client.to_owned()], &authority)?;

@@ -47,7 +47,7 @@ async fn wait_healthy(
     time_max: Duration,
 ) -> Result<ClusterStatus, Failure> {
     let begun = Instant::now();
-    // Draws nothing unless standard error is a terminal.
+    // The spinner is hidden unless standard error is a terminal.
     let progress = ProgressBar::new_spinner();
     loop {
         let reply = ClusterStatus::query(global).await.map(|(_, status)| status);

@@ -111,11 +111,11 @@ pub(crate) async fn run(options: &HistoryOptions, global: &GlobalOptions) -> Res
 
 /// Result of searching for the deletion of a key that is proved absent.
 enum Removal {
-    /// This block deleted the key. That no later block modified it is not verified.
+    /// The key was proved to be deleted by this block. Later blocks are not checked for modifications.
     Proved { header: Box<BlockHeader>, before: Box<KeyHistory> },
     /// A node reports a deletion at this height, but no longer has a proof of it.
     NotKept(u64),
-    /// A node reports that no block ever removed it.
+    /// A node reports, without proof, that the key was never deleted.
     Never,
     /// The search failed or timed out.
     Unknown,

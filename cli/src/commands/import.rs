@@ -167,7 +167,7 @@ impl Source<'_> {
         let failed = |error: io::Error| Failure::file(&options.file, &error);
         let display = ProgressDisplay::with_end(self.input.measure().bytes(), "checking the file");
         let skips = options.skip_bad && !options.dry_run;
-        // Lines that are skipped and cannot be saved must all be shown.
+        // Print every skipped line if the lines cannot be saved to a file.
         let shown_max = if skips && self.is_stream { u64::MAX } else { SHOWN_MAX };
         let bad_path = with_suffix(&options.file, ".bad");
         let (mut found, mut rejected, mut bad_lines) = (FileSummary::default(), None, 0);

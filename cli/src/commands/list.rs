@@ -288,7 +288,7 @@ async fn resources(
     unverified(page, async || pages.next_page().await, show).await
 }
 
-/// Shows the items of pages without proof, up to the limit.
+/// Prints the items of an unverified list, up to the limit.
 async fn unverified<T>(
     options: &ListPages,
     mut next_page: impl AsyncFnMut() -> Result<Option<Page<T>>, ClientError>,

@@ -122,13 +122,13 @@ fn show(line: &NodeLine, format: Format) {
             fields.insert("node".to_owned(), Value::from(line.node.as_str()));
             output::line::<&str>(format, &[], &fields);
         }
-        (Format::Table, Some(fields)) => stdio::line(&[readable(&line.node, &fields)]),
+        (Format::Table, Some(fields)) => stdio::line(&[format_log_line(&line.node, &fields)]),
         (Format::Table, None) => stdio::line(&[format!("node {}  {}", line.node, line.line.text)]),
     }
 }
 
 /// Formats a JSON log line in human-readable form.
-fn readable(node: &str, fields: &Map<String, Value>) -> String {
+fn format_log_line(node: &str, fields: &Map<String, Value>) -> String {
     let text = |value: &Value| match value {
         Value::String(text) => text.clone(),
         other => other.to_string(),
@@ -159,6 +159,6 @@ mod tests {
         let line = r#"{"timestamp":"2026-01-02T03:04:05Z","level":"WARN","message":"the disk is slow","ms":20,"why":"full","target":"ledger::x"}"#;
         let fields = serde_json::from_str(line).unwrap();
         let expected = "2026-01-02T03:04:05Z WARN  node 2  the disk is slow ms=20 why=full";
-        assert_eq!(readable("2", &fields), expected);
+        assert_eq!(format_log_line("2", &fields), expected);
     }
 }

@@ -210,7 +210,7 @@ async fn wait(
                 .collect::<Vec<_>>()
                 .join("; ")
         };
-        // A countdown alone is no news.
+        // Do not print a new line if only the remaining time has changed.
         let state = line(|wait| wait.description.clone());
         if state != told && format == Format::Table {
             stdio::line(&[line(Wait::text)]);
@@ -222,11 +222,11 @@ async fn wait(
 
 async fn resolve(client: &Client, texts: &[String]) -> Result<Vec<NodeId>, Failure> {
     let nodes = client.list_nodes(false).await?.nodes;
-    chosen(&nodes, texts).map_err(Failure::usage)
+    select_nodes(&nodes, texts).map_err(Failure::usage)
 }
 
 /// Resolves node arguments to distinct node IDs.
-fn chosen(nodes: &[v1::OperatedNode], texts: &[String]) -> Result<Vec<NodeId>, String> {
+fn select_nodes(nodes: &[v1::OperatedNode], texts: &[String]) -> Result<Vec<NodeId>, String> {
     let known: Vec<(&str, NodeId)> =
         nodes.iter().map(|node| (node.name.as_str(), NodeId(node.node_id))).collect();
     let mut chosen = BTreeSet::new();
@@ -321,7 +321,7 @@ mod tests {
         let nodes = [node(1, "0", "west"), node(2, "1", "east"), node(3, "2", "east")];
         let choose = |texts: &[&str]| {
             let texts: Vec<String> = texts.iter().map(|&text| text.to_owned()).collect();
-            chosen(&nodes, &texts)
+            select_nodes(&nodes, &texts)
         };
         assert_eq!(choose(&["2", "id:1"]), Ok(vec![NodeId(1), NodeId(3)]));
         assert_eq!(choose(&["zone:east", "1"]), Ok(vec![NodeId(2), NodeId(3)]));
@@ -329,7 +329,7 @@ mod tests {
         assert_eq!(choose(&["0", "zone:south"]), Err(unknown.to_owned()));
         assert!(choose(&["zone:"]).is_err());
         let without = [node(1, "0", "")];
-        let rejected = chosen(&without, &["zone:".to_owned()]);
+        let rejected = select_nodes(&without, &["zone:".to_owned()]);
         assert!(rejected.is_err_and(|text| text.contains("LEDGER_ZONE")));
     }
 }

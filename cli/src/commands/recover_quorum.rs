@@ -58,7 +58,7 @@ pub(crate) async fn run(
     let Some(confirmed) = &options.confirm else {
         let shards = match has_directory {
             true => client.plan_quorum_recovery(&lost).await?.shards,
-            false => left(&status),
+            false => surviving_replicas(&status),
         };
         show(global.format(), &shards, false);
         let lost = options.lost.join(", ");
@@ -143,7 +143,7 @@ async fn wait(client: &Client, lost: &[NodeId]) -> Result<(), Failure> {
 }
 
 /// Derives the surviving replicas of shards without a quorum from node statuses, for when `_system` is unavailable.
-fn left(status: &ClusterStatus) -> Vec<v1::RecoveredShard> {
+fn surviving_replicas(status: &ClusterStatus) -> Vec<v1::RecoveredShard> {
     let without = status.shards.iter().filter(|shard| !shard.has_quorum());
     let shards = without.map(|shard| {
         let replicas =
@@ -246,7 +246,7 @@ mod tests {
         for (last_index, reply) in [7, 9].into_iter().zip(&mut replies) {
             reply.status.as_mut().unwrap().groups[0].last_index = last_index;
         }
-        let shards = left(&ClusterStatus::from_responses(&replies));
+        let shards = surviving_replicas(&ClusterStatus::from_responses(&replies));
         assert_eq!(shards.len(), 1, "shard 1 has a quorum");
         let cells = row(&shards[0]);
         assert_eq!(cells, ["0", "3", "node 1", "9", "?", "node 0 (7)"]);

@@ -122,7 +122,7 @@ async fn recover(
     vault: VaultRef,
     options: &RecoverVaultOptions,
 ) -> Result<Outcome, Failure> {
-    // Draws nothing unless standard error is a terminal.
+    // The spinner is hidden unless standard error is a terminal.
     let progress = ProgressBar::new_spinner();
     let (mut force, mut had_diverged) = (options.force, false);
     loop {

@@ -44,7 +44,7 @@ impl Output {
     pub(crate) fn commit(self) -> io::Result<()> {
         match self {
             Output::File(file) => file.commit(),
-            // Redirected to a file. Network file systems report a full disk only now.
+            // The stream may be redirected to a file, and network file systems report a full disk only on sync.
             Output::Stream(stream) if stream.metadata()?.is_file() => stream.sync_all(),
             Output::Stream(_) => Ok(()),
         }

@@ -184,7 +184,7 @@ impl Attempt {
         self.hashes.push(self.replay.tip_hash());
     }
 
-    /// The log's root at `size` blocks, which must have been replayed.
+    /// Returns the log root at `size` blocks, which must already have been replayed.
     pub(super) fn log_root_at(&self, size: u64) -> Digest {
         let mut log = Frontier::new();
         let size = usize::try_from(size).unwrap_or(usize::MAX);

@@ -32,7 +32,7 @@ pub enum AuditFindingKind {
     /// The chain violates its format.
     #[error("{0}")]
     Chain(FindingKind),
-    /// A proof, a signature or a trust rule is invalid, or the log forked.
+    /// A proof or signature failed verification, the trust policy was violated, or the log forked.
     #[error("{0}")]
     Rejected(String),
     #[error("response field {0} is missing or malformed")]
@@ -51,7 +51,7 @@ pub enum AuditFindingKind {
     OtherNote { expected: Digest, found: Digest },
     #[error("entity {key:?} has a value with hash {found}, but its record has {expected}")]
     OtherValue { key: String, expected: Digest, found: Digest },
-    /// Both pairs are version and expiry time.
+    /// An entity's metadata differs from its replayed record. Both fields are `(version, expiry time)`.
     #[error("entity {key:?} has version {} and expiry {}, but its record has {} and {}", .found.0, .found.1, .expected.0, .expected.1)]
     OtherRecord { key: String, expected: (u64, u64), found: (u64, u64) },
     #[error("{0} is missing")]
@@ -105,12 +105,12 @@ impl AuditFinding {
         AuditFinding { node, height: None, transaction: None, operation: None, kind }
     }
 
-    /// A finding in a block that a node returned.
+    /// Creates a finding for a block that a node returned.
     pub(super) fn at(node: &str, height: u64, kind: AuditFindingKind) -> AuditFinding {
         AuditFinding { height: Some(height), ..AuditFinding::new(Some(node.to_owned()), kind) }
     }
 
-    /// A replay's finding in the blocks that a node returned.
+    /// Converts a replay finding, and attributes it to the node that returned the blocks.
     pub(super) fn of_chain(node: Option<&str>, finding: Finding) -> AuditFinding {
         let Finding { height, transaction, operation, kind } = finding;
         let (node, kind) = (node.map(str::to_owned), AuditFindingKind::Chain(kind));

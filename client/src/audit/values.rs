@@ -87,22 +87,22 @@ impl<'a, I: Iterator<Item = (&'a [u8], &'a Record)>> Comparison<'a, I> {
             match order {
                 Some(Ordering::Less) => {
                     let (key, _) = self.records.next().expect("peeked above");
-                    self.push(AuditFindingKind::KeyMissing(shown(key)));
+                    self.push(AuditFindingKind::KeyMissing(display_key(key)));
                 }
                 Some(Ordering::Equal) => {
                     let (_, record) = self.records.next().expect("peeked above");
-                    self.same(&listed, *record);
+                    self.compare_record(&listed, *record);
                     return;
                 }
                 Some(Ordering::Greater) | None => {
-                    self.push(AuditFindingKind::KeyUnexpected(shown(&listed.key)));
+                    self.push(AuditFindingKind::KeyUnexpected(display_key(&listed.key)));
                     return;
                 }
             }
         }
     }
 
-    fn same(&mut self, listed: &ListedKey, record: Record) {
+    fn compare_record(&mut self, listed: &ListedKey, record: Record) {
         self.compared += 1;
         let Some((value, version, expires_at)) = &listed.entity else { return };
         let key = String::from_utf8_lossy(&listed.key[1..]).into_owned();
@@ -119,13 +119,13 @@ impl<'a, I: Iterator<Item = (&'a [u8], &'a Record)>> Comparison<'a, I> {
 
     fn finish(&mut self) {
         while let Some((key, _)) = self.records.next() {
-            self.push(AuditFindingKind::KeyMissing(shown(key)));
+            self.push(AuditFindingKind::KeyMissing(display_key(key)));
         }
     }
 }
 
-/// A state key in readable form.
-fn shown(key: &[u8]) -> String {
+/// Formats a state key for display.
+fn display_key(key: &[u8]) -> String {
     match StateKey::as_relationship(key) {
         Some((resource, relation, subject)) => {
             format!("relationship {resource}#{relation}@{subject}")

@@ -65,7 +65,7 @@ pub struct Import {
     bytes: usize,
 }
 
-/// An open stream.
+/// An open import stream to one node.
 #[derive(Debug)]
 struct ImportStream {
     requests: mpsc::Sender<v1::ImportBulkRequest>,
@@ -111,7 +111,7 @@ impl Import {
         self.height
     }
 
-    /// The number of the next chunk.
+    /// Returns the number that the next chunk will get.
     pub fn next_number(&self) -> u64 {
         self.next
     }
@@ -202,7 +202,7 @@ impl Import {
             (Some(self.vault.namespace.into()), Some(self.vault.vault.into()));
         let client_id = Some(v1::ClientId { id: self.name.clone() });
         let begin = v1::ImportBegin { namespace_id, vault_id, client_id };
-        // The receiver belongs to the stream, which is opened below.
+        // The send cannot fail: the channel is empty, and its receiver is passed to the stream below.
         let _ = requests.try_send(v1::ImportBulkRequest { message: Some(Part::Begin(begin)) });
         let response = node.exchange(method::IMPORT_BULK, ReceiverStream::new(outgoing)).await?;
         let (shard, leader) = reported_leader(response.metadata());

@@ -104,7 +104,7 @@ impl Client {
     }
 }
 
-/// Checks that the later version commits to what was found at the height before it.
+/// Checks that a version's `previous_record_hash` matches the record proved at the preceding height.
 fn check_link(
     key: &StateKey,
     next: &KeyVersion,

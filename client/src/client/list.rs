@@ -40,7 +40,7 @@ pub struct Page<T> {
     pub height: u64,
 }
 
-/// Options of a list.
+/// Options of a list request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ListOptions {
     /// The height to read at; `None` for the newest.
@@ -139,7 +139,7 @@ impl Client {
 }
 
 impl EntityPages {
-    /// The next page; `None` after the last. After an error the same page can be requested again.
+    /// Fetches the next page of entities; `None` after the last page. May be retried after an error.
     pub async fn next_page(&mut self) -> Result<Option<Page<Entity>>, ClientError> {
         let Some(request) = &mut self.request else { return Ok(None) };
         let reply = self.transport.call_at(method::LIST_ENTITIES, self.route, &*request).await?;
@@ -154,7 +154,7 @@ impl EntityPages {
 }
 
 impl RelationshipPages {
-    /// The next page; `None` after the last. After an error the same page can be requested again.
+    /// Fetches the next page of relationships; `None` after the last page. May be retried after an error.
     pub async fn next_page(&mut self) -> Result<Option<Page<v1::Relationship>>, ClientError> {
         let Some(request) = &mut self.request else { return Ok(None) };
         let reply =
@@ -169,7 +169,7 @@ impl RelationshipPages {
 }
 
 impl ResourcePages {
-    /// The next page; `None` after the last. After an error the same page can be requested again.
+    /// Fetches the next page of resources; `None` after the last page. May be retried after an error.
     pub async fn next_page(&mut self) -> Result<Option<Page<String>>, ClientError> {
         let Some(request) = &mut self.request else { return Ok(None) };
         let reply = self.transport.call_at(method::LIST_RESOURCES, self.route, &*request).await?;

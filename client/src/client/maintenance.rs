@@ -45,7 +45,7 @@ impl Client {
         snapshot_of(transport.call(method::CREATE_SNAPSHOT, Some(vault), &request).await?)
     }
 
-    /// Like `create_snapshot`, on the node at `address`. Not retried. Fails if the node has no replica of the vault.
+    /// Writes a vault snapshot on the node at `address`. Not retried. Fails if the node has no replica of the vault.
     pub async fn create_snapshot_at(
         &self,
         address: &str,

@@ -81,7 +81,7 @@ impl Client {
         call.await.map(|_| ())
     }
 
-    /// The shards as the leader of `_system` sees them.
+    /// Lists the shards as seen by the `_system` leader.
     pub async fn list_shards(&self) -> Result<Vec<v1::OperatedShard>, ClientError> {
         let request = v1::ListShardsRequest {};
         Ok(self.transport.call(method::LIST_SHARDS, None, &request).await?.shards)

@@ -15,7 +15,7 @@ use crate::wire::{digest, wire_consistency, wire_vault};
 pub struct ReadResponse {
     /// The value; `None` if there is no such entity or it has expired.
     pub value: Option<Vec<u8>>,
-    /// The height of the read.
+    /// Block height at which the value was read.
     pub height: u64,
 }
 
@@ -24,7 +24,7 @@ pub struct ReadResponse {
 pub struct BatchReadValues {
     /// One value per requested key, in request order.
     pub values: Vec<Option<Vec<u8>>>,
-    /// The height of the read.
+    /// Block height at which the values were read.
     pub height: u64,
 }
 
@@ -120,7 +120,7 @@ impl Client {
         tip_of(self.transport.call(method::GET_TIP, Some(vault), &request).await?)
     }
 
-    /// A block; `None` if the vault has no block at that height.
+    /// Fetches the block at a height; `None` if the vault has no such block.
     pub async fn block(&self, vault: VaultRef, height: u64) -> Result<Option<Block>, ClientError> {
         let (namespace_id, vault_id) = wire_vault(vault)?;
         let request = v1::GetBlockRequest { namespace_id, vault_id, height };

@@ -81,7 +81,7 @@ impl Client {
                 false => Vec::new(),
             };
         }
-        counted(roots, replies)
+        accepted_replies(roots, replies)
     }
 }
 
@@ -120,7 +120,7 @@ fn places(roots: &[String], replies: &[NodeStatusResult]) -> Places {
 }
 
 /// Keeps one response per node, and only from accepted addresses.
-fn counted(roots: &[String], mut replies: Vec<NodeStatusResult>) -> Vec<NodeStatusResult> {
+fn accepted_replies(roots: &[String], mut replies: Vec<NodeStatusResult>) -> Vec<NodeStatusResult> {
     let places = places(roots, &replies);
     replies.retain(|one| places.contains_key(&one.address));
     let nodes_at =
@@ -171,7 +171,7 @@ mod tests {
     /// The accepted responses as pairs of address and node ID (0 for none).
     fn received(roots: &[&str], replies: Vec<NodeStatusResult>) -> Vec<(String, u64)> {
         let roots: Vec<String> = roots.iter().map(|&root| root.to_owned()).collect();
-        let counted = counted(&roots, replies).into_iter();
+        let counted = accepted_replies(&roots, replies).into_iter();
         let mut received: Vec<(String, u64)> = counted
             .map(|one| (one.address.clone(), one.node().map_or(0, |node| node.node_id)))
             .collect();

@@ -86,7 +86,7 @@ impl Client {
         vault: VaultRef,
         height: u64,
     ) -> Result<Option<BlockHeader>, ClientError> {
-        // A read needs a key, and every role may read this one, even in `_system`.
+        // A verified read requires a key. Every role may read the cluster key, even in `_system`.
         let keys = [StateKey::entity(CLUSTER_KEY)];
         match self.verified_get(vault, &keys, VerifiedOptions::at_height(height)).await {
             Ok(read) => Ok(Some(read.proved.block.header)),

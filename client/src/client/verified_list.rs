@@ -23,7 +23,7 @@ use crate::wire::{wire_consistency, wire_vault};
 /// Page size when a whole list is fetched.
 const PAGE_ITEMS: u32 = 1_000;
 
-/// The pages of a list, each verified. All are read at the block of the first.
+/// A paginated list whose pages are each verified. All pages are read at the block of the first page.
 #[derive(Debug)]
 pub struct VerifiedPages {
     client: Client,
@@ -37,7 +37,7 @@ pub struct VerifiedPages {
     begun: Option<Box<OpenList>>,
 }
 
-/// The progress of a list.
+/// Pagination and verification state of a list after its first page.
 #[derive(Debug)]
 struct OpenList {
     progress: ListProgress,
@@ -190,7 +190,7 @@ impl VerifiedPages {
         Ok(items)
     }
 
-    /// The query whose result the pages make up.
+    /// Returns the query that this list is the result of.
     pub fn query(&self) -> Query {
         Query::List(self.list.prefix())
     }

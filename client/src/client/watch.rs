@@ -15,7 +15,7 @@ use crate::wire::{digest, wire_vault};
 /// Maximum reconnects after a stream skips blocks, before the watch returns an error.
 const GAPS_MAX: u32 = 3;
 
-/// An announced block.
+/// A new block, as announced by a watch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub struct BlockNotice {

@@ -26,7 +26,7 @@ pub struct ShardHealth {
     pub has_spare: bool,
     /// The problem or its remedy. A voter that is merely unreachable is reported with its node instead.
     pub problem: Option<String>,
-    /// The writes that fail because of the problem.
+    /// The writes that are unavailable because of the problem, if any.
     pub outage: Option<Outage>,
 }
 
@@ -172,7 +172,7 @@ impl<'a> ShardView<'a> {
         Some(problem)
     }
 
-    /// How many vaults accept no writes although the shard does, and why.
+    /// Returns how many vaults reject writes although the shard is available, and the cause.
     fn vault_outage(&self) -> Option<(u64, String)> {
         if self.placement.stalled_vaults > 0 {
             return Some((self.placement.stalled_vaults, "a vault move is stalled".to_owned()));
@@ -202,7 +202,7 @@ impl<'a> ShardView<'a> {
         self.replicas.values().all(Replica::is_corrupt).then(|| text.to_owned())
     }
 
-    /// Fewer voters than configured, apart from those on unreachable nodes.
+    /// Describes under-replication: fewer voters than configured. Unreachable nodes are reported separately.
     fn under_replication(&self) -> Option<String> {
         let voters = self.current_voters();
         let is_unreachable =
@@ -249,7 +249,7 @@ impl<'a> ShardView<'a> {
         set.iter().filter(|node| self.replicas.get(node).is_some_and(condition)).count()
     }
 
-    /// `node a` or `nodes a and b` for the replicas in this condition.
+    /// Formats the nodes whose replicas match a predicate, as `node a` or `nodes a and b`.
     fn nodes_with(&self, condition: Condition) -> String {
         let found = self.replicas.iter().filter(|(_, replica)| condition(replica));
         self.nodes(&found.map(|(node, _)| *node).collect::<Vec<u64>>())

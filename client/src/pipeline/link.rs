@@ -58,7 +58,7 @@ struct State {
     stream: u64,
     /// Waker of the open stream's transport, woken when a write is queued.
     sender: Option<Waker>,
-    /// Nothing more is sent on the open stream.
+    /// True once the open stream is half-closed and accepts no more writes.
     is_ending: bool,
     /// No more writes will be submitted.
     is_closed: bool,
@@ -103,7 +103,7 @@ impl Link {
         self.woken.notify_one();
     }
 
-    /// Waits until there is something to send. False if the link has ended instead.
+    /// Waits until a write is queued. Returns false if the link ended first.
     async fn has_work(&self) -> bool {
         loop {
             {
@@ -131,7 +131,7 @@ impl Link {
         }
     }
 
-    /// Writes whose attempt has timed out by now: those that were sent, then those that were not.
+    /// Removes and returns the writes whose attempt has timed out: sent writes first, then queued ones.
     fn take_timed_out(&self, now: Instant) -> (Vec<Entry>, Vec<Entry>) {
         let mut state = self.state.lock();
         let sent = state.in_flight.extract_if(|_, entry| entry.until <= now);
@@ -142,7 +142,7 @@ impl Link {
         (sent, Vec::from(late))
     }
 
-    /// Everything that was sent on an ended stream, and everything that was queued for it.
+    /// Removes and returns all sent and queued writes of a stream that has ended.
     fn take_all(&self) -> (Vec<Entry>, Vec<Entry>) {
         let mut state = self.state.lock();
         (state.is_ending, state.sender) = (false, None);

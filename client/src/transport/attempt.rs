@@ -75,7 +75,7 @@ impl Failure {
         }
     }
 
-    /// The failure of another request on the same stream that had not been sent when the stream ended.
+    /// Derives the failure of a request that was still queued when its stream ended with this failure.
     pub(crate) fn before_sending(&self) -> Failure {
         match self {
             Failure::Rejected(error) if !self.may_have_happened() => {
@@ -151,7 +151,7 @@ impl Failure {
         }
     }
 
-    /// The failure as the error that the caller gets.
+    /// Converts the failure into the error that is returned to the caller.
     pub(crate) fn into_error(self, address: &str) -> ClientError {
         let unreachable =
             |message| ClientError::Unreachable { address: address.to_owned(), message };

@@ -48,8 +48,8 @@ impl Identity {
                 return Ok(Identity { id: name.clone(), secret: None, is_lasting: true });
             }
             (ClientGuard::Secret(secret), _) => (secret.clone(), true),
-            (ClientGuard::Own, Some(directory)) => (kept(directory)?, true),
-            (ClientGuard::Own, None) => (drawn(), false),
+            (ClientGuard::Own, Some(directory)) => (load_or_create_secret(directory)?, true),
+            (ClientGuard::Own, None) => (generate_secret(), false),
         };
         if name.len() + GUARD_LEN > CLIENT_ID_BYTES_MAX {
             let most = CLIENT_ID_BYTES_MAX - GUARD_LEN;
@@ -93,14 +93,14 @@ fn is_secret(text: &str) -> bool {
         && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
-fn drawn() -> String {
+fn generate_secret() -> String {
     format!("{:032x}", rand::random::<u128>())
 }
 
-/// The secret stored in the directory, which is created if missing.
-fn kept(directory: &Path) -> Result<String, ClientError> {
+/// Loads the client secret from the state directory, and creates it if it is missing.
+fn load_or_create_secret(directory: &Path) -> Result<String, ClientError> {
     let path = directory.join(SECRET_FILE);
-    let text = secret_text(&path, drawn)?;
+    let text = secret_text(&path, generate_secret)?;
     match is_secret(&text) {
         true => Ok(text),
         false => Err(ClientError::StateCorrupt { path, what: "invalid client secret".to_owned() }),
@@ -120,7 +120,7 @@ mod tests {
         ClientConfig { client_id: "engine".to_owned(), client_guard: guard, ..config }
     }
 
-    fn shown(identity: &Identity) -> Option<Vec<u8>> {
+    fn sent_secret(identity: &Identity) -> Option<Vec<u8>> {
         let mut metadata = MetadataMap::new();
         identity.introduce(&mut metadata);
         metadata.get(CLIENT_SECRET).map(|secret| secret.as_encoded_bytes().to_vec())
@@ -131,11 +131,11 @@ mod tests {
         let (one, other) = (config(ClientGuard::Own), config(ClientGuard::Own));
         let (one, other) = (Identity::new(&one).unwrap(), Identity::new(&other).unwrap());
         assert!(one.id().starts_with("engine#sha256:") && one.id() != other.id());
-        assert!(may_use_client(one.id(), shown(&one).as_deref()));
-        assert!(!may_use_client(one.id(), shown(&other).as_deref()));
+        assert!(may_use_client(one.id(), sent_secret(&one).as_deref()));
+        assert!(!may_use_client(one.id(), sent_secret(&other).as_deref()));
         assert_eq!(one.guarded("import"), "import", "no later process could resume it");
         let open = Identity::new(&config(ClientGuard::Open)).unwrap();
-        assert_eq!((open.id(), shown(&open)), ("engine", None));
+        assert_eq!((open.id(), sent_secret(&open)), ("engine", None));
     }
 
     #[test]
@@ -145,8 +145,8 @@ mod tests {
         config.state_dir = Some(directory.path().join("state"));
         let first = Identity::new(&config).unwrap();
         let again = Identity::new(&config).unwrap();
-        assert_eq!((first.id(), shown(&first)), (again.id(), shown(&again)));
-        assert!(may_use_client(&first.guarded("import"), shown(&again).as_deref()));
+        assert_eq!((first.id(), sent_secret(&first)), (again.id(), sent_secret(&again)));
+        assert!(may_use_client(&first.guarded("import"), sent_secret(&again).as_deref()));
         assert_ne!(first.guarded("import"), "import");
         let path = config.state_dir.as_ref().unwrap().join(SECRET_FILE);
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);

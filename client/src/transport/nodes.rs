@@ -147,7 +147,7 @@ pub(crate) struct Nodes {
 struct Template {
     identity: Arc<Identity>,
     tls_dir: Option<Arc<Path>>,
-    /// Only sockets on this machine are used.
+    /// True if the client connects only to sockets on this machine.
     is_local: bool,
     connect_timeout: Duration,
     connections: usize,

@@ -23,7 +23,7 @@ pub struct CallKind {
 }
 
 impl CallKind {
-    /// A call that only reads.
+    /// Returns the properties of a read-only call.
     pub fn reads(route: Route) -> CallKind {
         CallKind { route, effect: Effect::Reads }
     }
@@ -49,7 +49,7 @@ pub(crate) struct CallResponse<R> {
 /// How a failure affects state shared between calls. Calls that fail together are charged once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Charge {
-    /// The node is counted as failed, and the retry is taken from the budget.
+    /// The failure puts the node into backoff, and the retry consumes retry budget.
     Full,
     /// Not counted: another call was already charged for the same failure.
     Paid,
@@ -67,7 +67,7 @@ pub(crate) struct Progress {
     pub(super) hints_followed: u32,
     pub(super) hint: Option<Arc<Node>>,
     pub(super) failed_at: Option<Arc<str>>,
-    /// An attempt so far may have been executed, or may still be.
+    /// True if an earlier attempt may have taken effect, or may still do so.
     pub(crate) may_have_happened: bool,
     pub(super) last: Option<Box<ClientError>>,
 }

@@ -18,7 +18,7 @@ use crate::error::ClientError;
 use crate::files::create_directories;
 use crate::state_files::{lock_directory, read_bounded, state_error, write_atomically};
 
-/// Logs held in memory; above this, unused ones are dropped and read from disk again.
+/// Maximum logs cached in memory. Beyond this, unused logs are evicted and later reloaded from disk.
 const LOGS_MAX: usize = 16_384;
 /// Maximum earlier verified log states kept in addition to the newest.
 const HISTORY_MAX: usize = 64;
@@ -34,7 +34,7 @@ fn same_log_state(left: &VerifiedCheckpoint, right: &VerifiedCheckpoint) -> bool
 pub(crate) enum StoreOutcome {
     /// The checkpoint was stored, now or earlier.
     Yes,
-    /// A concurrent read stored a checkpoint first, which this checkpoint was not compared with.
+    /// A concurrent read stored another checkpoint first, and consistency with that one has not been verified.
     Raced,
 }
 
@@ -49,7 +49,7 @@ pub(crate) struct CheckpointStore {
 #[derive(Debug)]
 pub(crate) struct LogMemory {
     name: String,
-    /// Held shared by a read in progress, and exclusively by one that lost a race before.
+    /// Reads hold this lock in shared mode. A read that lost a race retries in exclusive mode.
     pub(crate) gate: tokio::sync::RwLock<()>,
     file: Option<PathBuf>,
     /// Held while the newest checkpoint is replaced, so that `state` is never held across disk writes.

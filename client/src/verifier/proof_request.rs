@@ -93,7 +93,7 @@ impl VerifiedOptions {
     }
 }
 
-/// A request for keys.
+/// A verified read request for a set of keys.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct KeyReadRequest<'a> {
     pub(crate) keys: &'a [StateKey],
@@ -101,7 +101,7 @@ pub(crate) struct KeyReadRequest<'a> {
 }
 
 impl<'a> KeyReadRequest<'a> {
-    /// A request for keys in the newest state.
+    /// Creates a request for keys at the latest block.
     pub(crate) fn latest(keys: &'a [StateKey]) -> KeyReadRequest<'a> {
         KeyReadRequest { keys, options: VerifiedOptions::default() }
     }
@@ -151,7 +151,7 @@ impl ProofRequest for KeyReadRequest<'_> {
     }
 }
 
-/// The lowest and the exact height, as request fields.
+/// Returns the minimum height and the exact height, encoded as request fields.
 pub(crate) fn wire_height(at: ReadHeight) -> (Option<u64>, Option<u64>) {
     match at {
         ReadHeight::Latest { min_height } => ((min_height > 0).then_some(min_height), None),

@@ -41,7 +41,7 @@ pub fn now() -> u64 {
 }
 
 /// Start time of this test process: bundles and blocks created at different moments must be equal.
-fn began() -> u64 {
+fn process_start_time() -> u64 {
     static BEGAN: OnceLock<u64> = OnceLock::new();
     *BEGAN.get_or_init(now)
 }
@@ -64,8 +64,8 @@ pub fn bundle_of(voters: &[u8], threshold: Threshold) -> TrustBundle {
     TrustBundle {
         domain: DOMAIN.to_owned(),
         sequence: 1,
-        issued_at: began() - 1000,
-        expires_at: began() + 100_000,
+        issued_at: process_start_time() - 1000,
+        expires_at: process_start_time() + 100_000,
         system_log_epoch: 0,
         threshold,
         floor: 1,
@@ -91,7 +91,7 @@ pub fn known(state: &Path, vault: VaultRef) -> VerifiedCheckpoint {
     known.remove(0)
 }
 
-/// Settings of a client that was handed this bundle.
+/// Returns the configuration of a client that trusts this bundle.
 pub fn verifying(address: &str, state: &Path, trust: &TrustBundle) -> ClientConfig {
     let file = state.join("handed-over.bundle");
     write_bundle(&file, trust).unwrap();
@@ -107,7 +107,7 @@ pub fn show_bundles(node: &Node, after: u64, bundles: Vec<Vec<u8>>) {
     });
 }
 
-/// Both signed checkpoints of [`VAULT`] in an evidence file, verified as usual except for their times.
+/// Parses both checkpoints of [`VAULT`] from a fork evidence file, and verifies their signatures regardless of age.
 pub fn convicting(evidence: &Path, trust: &TrustBundle) -> [Checkpoint; 2] {
     let kept = std::fs::read_to_string(evidence).unwrap();
     let origin = format!("{}/ns/7/vault/9/0\n", trust.domain);
@@ -136,7 +136,8 @@ pub struct Log {
 
 impl Log {
     pub fn new(vault: VaultRef) -> Log {
-        let vault = Vault::bootstrapped(vault, SHARD.0, (began() - 100) * 1_000_000_000);
+        let vault =
+            Vault::bootstrapped(vault, SHARD.0, (process_start_time() - 100) * 1_000_000_000);
         let past = vec![vault.rows.clone()];
         Log { vault, past, signed_by: 1, outcome_reported: None, cosigned_by: Vec::new() }
     }
@@ -154,7 +155,8 @@ impl Log {
         let mut body: Vec<Vec<u8>> = Vec::new();
         for ((key, value), sequence) in changes.iter().zip(begin + 1..) {
             body.push(
-                self.made(key, value, body.len(), sequence, expires_at, timestamp_ns).encode(),
+                self.set_transaction(key, value, body.len(), sequence, expires_at, timestamp_ns)
+                    .encode(),
             );
         }
         for (number, (key, value)) in changes.iter().enumerate() {
@@ -165,7 +167,7 @@ impl Log {
     }
 
     /// The transaction that sets a key, with its outcome. Its ID starts with its block and its index there.
-    fn made(
+    fn set_transaction(
         &self,
         key: &StateKey,
         value: &[u8],
@@ -335,7 +337,7 @@ impl Log {
     }
 }
 
-/// The metadata and one vault, [`VAULT`], behind a node.
+/// A mock cluster: `_system` and one vault, [`VAULT`], served by a single node.
 pub struct Cluster {
     pub system: Mutex<Log>,
     pub vault: Mutex<Log>,
@@ -440,7 +442,7 @@ impl Cluster {
         let note = request.to_size.is_none().then(|| log.note());
         let (from_size, size) = (request.from_size, log.vault.size());
         let to_size = request.to_size.unwrap_or(size);
-        // A server that was rolled back has no path.
+        // A server that was rolled back below `from_size` has no consistency proof to send.
         let path = if from_size <= to_size { log.path(from_size, to_size) } else { Vec::new() };
         let path = path.into_iter().map(v1::Hash::from).collect();
         v1::GetConsistencyProofResponse { from_size, to_size, path, note }

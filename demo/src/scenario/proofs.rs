@@ -14,7 +14,7 @@ use super::scan::FileGrants;
 
 /// Number of verifications to take the median time of.
 const CHECKS: usize = 21;
-/// A user who owns nothing.
+/// A user without any relationships, for the proof of absence.
 const UNKNOWN_USER: &str = "user:unknown";
 /// Offset of the corrupt byte from the end of the proof. It falls inside the key's record.
 const WRONG_BYTE_FROM_END: usize = 60;

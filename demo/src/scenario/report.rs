@@ -43,7 +43,7 @@ impl Reporter {
     /// Prints the error that aborted the demo.
     pub(super) fn failed(&mut self, text: impl Display) {
         let mark = self.paint("31", "FAILED");
-        // It may end with the last lines of a node's log.
+        // The message may end with the last lines of a node's log.
         let text = text.to_string();
         let lines: Vec<_> = text.lines().map(printable).collect();
         self.line(format_args!("\n{mark}: {}", lines.join("\n")));
@@ -51,7 +51,7 @@ impl Reporter {
 
     /// Prints trusted text without escaping. External text must go through the methods above.
     pub(super) fn line(&mut self, text: impl Display) {
-        // If standard output is closed, that cannot be reported.
+        // Ignore write errors: a closed standard output leaves nowhere to report them.
         let _ = writeln!(self.out, "{text}");
         let _ = self.out.flush();
     }

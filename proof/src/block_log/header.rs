@@ -7,7 +7,7 @@ use crate::hash;
 
 /// Length of an encoded header in bytes.
 pub const HEADER_LEN: usize = 200;
-/// First bytes of every header.
+/// Magic bytes at the start of every encoded header.
 const MAGIC: [u8; 16] = *b"vault-block/v1\0\0";
 /// Flag bit: the block contains one recovery operation, and its transactions may not explain the change of state.
 pub const FLAG_RECOVERY: u32 = 1;
@@ -82,7 +82,7 @@ impl BlockHeader {
         }
     }
 
-    /// The canonical bytes.
+    /// Returns the canonical encoding of the header.
     pub fn encode(&self) -> [u8; HEADER_LEN] {
         let mut bytes = [0; HEADER_LEN];
         bytes[..16].copy_from_slice(&MAGIC);

@@ -10,7 +10,7 @@ use ledger_types::{
 
 use super::{DecodeError, Reader, Writer};
 
-/// A type with the same encoding in every value that has it as a field.
+/// A type with one canonical encoding, used wherever it is a field of an encoded struct.
 pub trait Field: Sized {
     /// Writes the field.
     fn write_field(&self, writer: &mut Writer<'_>);
@@ -93,7 +93,7 @@ impl Field for StoreId {
     }
 }
 
-/// A name. The containing value validates its characters.
+/// Encodes a string as a name. The containing struct validates its characters.
 impl Field for String {
     fn write_field(&self, writer: &mut Writer<'_>) {
         writer.bytes_u16(self.as_bytes());
@@ -120,7 +120,7 @@ impl<T: Field> Field for Option<T> {
     }
 }
 
-/// A namespace and a vault, each after a flag. A vault needs its namespace.
+/// Encodes a scope as an optional namespace ID and an optional vault ID. A vault requires a namespace.
 impl Field for AccessScope {
     fn write_field(&self, writer: &mut Writer<'_>) {
         self.namespace().write_field(writer);

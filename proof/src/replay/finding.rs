@@ -54,13 +54,13 @@ pub enum FindingKind {
         /// Term and index in the header.
         found: (u64, u64),
     },
-    /// The genesis of `_system` names another log entry than the bootstrap entry.
+    /// The genesis block of `_system` refers to a Raft entry other than the bootstrap entry.
     #[error("genesis block of _system has an unexpected Raft position: shard {}, term {}, index {}", .found.0, .found.1, .found.2)]
     DirectoryGenesis {
         /// Shard, term and index in the header.
         found: (u64, u64, u64),
     },
-    /// Genesis has transactions, or another block has none.
+    /// The genesis block has transactions, or a later block has none.
     #[error(
         "block has {found} transactions, but genesis must have none and other blocks at least one"
     )]

@@ -143,17 +143,17 @@ impl State {
         }
     }
 
-    /// The root after the last sealed block.
+    /// Returns the state root after the last sealed block.
     pub(super) fn root(&mut self) -> Digest {
         self.trie.root()
     }
 
-    /// The keys after the last sealed block.
+    /// Returns the state trie after the last sealed block.
     pub(super) fn trie(&self) -> &Trie {
         &self.trie
     }
 
-    /// The key's record, expired or not.
+    /// Returns the key's record, even if it has expired.
     fn live(&self, key: &StateKey) -> Option<&Record> {
         match self.changed.get(key) {
             Some(changed) => changed.as_ref(),
@@ -161,7 +161,7 @@ impl State {
         }
     }
 
-    /// The key's record as conditions and outcomes see it: absent if expired.
+    /// Returns the key's record for evaluating conditions and outcomes; `None` if it is absent or expired.
     fn visible(&self, key: &StateKey, moment: Moment) -> Option<&Record> {
         self.live(key).filter(|live| !live.is_expired(moment.now_s))
     }

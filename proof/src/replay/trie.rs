@@ -32,7 +32,7 @@ struct Leaf {
     hash: Digest,
 }
 
-/// Present keys with their records.
+/// An in-memory binary Merkle trie that maps state keys to records.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Trie {
     root: Option<Node>,
@@ -53,7 +53,7 @@ impl Trie {
         (*leaf.key == *key).then_some(&leaf.record)
     }
 
-    /// The leaf that the key's bits lead to.
+    /// Returns the leaf reached by following the key's bits from the root.
     fn nearest(&self, key: &[u8]) -> Option<u32> {
         let mut node = self.root?;
         loop {
@@ -142,7 +142,7 @@ impl Trie {
         Node::Branch(put(&mut self.branches, &mut self.free_branches, branch))
     }
 
-    /// The state root. A loop, because paths may be 18,432 branches long.
+    /// Computes the state root. Iterative, because paths may be 18,432 branches long.
     pub(super) fn root(&mut self) -> Digest {
         let Some(root) = self.root else { return hash::empty_root() };
         let mut stack = vec![root];
@@ -229,7 +229,7 @@ mod tests {
         }
     }
 
-    /// The state root by its definition.
+    /// Reference implementation: computes the state root recursively.
     fn naive(entries: &[(&[u8], &Record)]) -> Digest {
         match entries {
             [] => hash::plain(b""),

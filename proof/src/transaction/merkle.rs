@@ -27,7 +27,7 @@ impl Hasher for TransactionHasher {
     }
 }
 
-/// The leaf of a transaction's canonical bytes.
+/// Returns the Merkle leaf hash of an encoded transaction.
 pub fn tx_leaf(bytes: &[u8]) -> Digest {
     Digest(TransactionHasher::hash(bytes))
 }
@@ -53,7 +53,7 @@ fn build(leaves: &[Digest]) -> MerkleTree<TransactionHasher> {
 mod tests {
     use super::*;
 
-    /// The definition of RFC 6962, section 2.1.
+    /// Reference implementation of the Merkle tree hash in RFC 6962, section 2.1.
     fn naive_root(leaves: &[Digest]) -> Digest {
         match leaves {
             [] => hash::empty_root(),

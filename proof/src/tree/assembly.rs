@@ -6,7 +6,7 @@
 /// Assembles a trie from subtrees in key order and the bits that separate neighbors: the branch with the smallest bit
 /// is on top. Iterative, because the trie may be as deep as its keys are long.
 pub(super) struct Assembly<T> {
-    /// Left sides that still lack their right side, with the bits they split on, ascending.
+    /// Stack of left subtrees that await their right sibling, with their branch bits in ascending order.
     waiting: Vec<(u16, T)>,
     last: Option<T>,
 }
@@ -42,7 +42,7 @@ impl<T> Assembly<T> {
         Ok(())
     }
 
-    /// The whole trie; `None` if nothing was added.
+    /// Returns the assembled trie; `None` if no subtree was added.
     pub(super) fn finish(mut self, mut join: impl FnMut(u16, T, T) -> T) -> Option<T> {
         let mut right = self.last?;
         while let Some((bit, left)) = self.waiting.pop() {

@@ -220,7 +220,7 @@ impl StateTree {
         self.fetch_keys(listed.iter().map(|bucket| bucket.node));
     }
 
-    /// The child with the shorter path to a key, as far as this branch shows.
+    /// Returns the child that is likely to have the shorter path to a stored key.
     fn towards_key(&self, index: u32) -> NodeId {
         let [left, right] = self.branches[index].children;
         match (left.view(), right.view()) {

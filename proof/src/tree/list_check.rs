@@ -13,7 +13,7 @@ pub struct ListCheck {
     state_root: Digest,
     prefix: Vec<u8>,
     expiry_time: u64,
-    /// The last leaf so far, expired or not: the next page starts with it.
+    /// Key of the last verified leaf, even if expired. The next page must start with this leaf.
     kept: Option<ListItem>,
     is_complete: bool,
 }

@@ -43,7 +43,7 @@ pub struct ListItem {
     pub record: Record,
 }
 
-/// Proof that these leaves, one or more, are all keys with a prefix.
+/// Proof that one or more leaves are exactly the keys with a given prefix.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PrefixProof {
     /// The branches from the root down to the prefix: the bit each splits on, which lies within the prefix, and the
@@ -99,7 +99,7 @@ pub enum ListError {
     /// The path goes beyond the prefix, so that leaves with the prefix may be missing.
     #[error("bit {bit} of the path is beyond the prefix")]
     BitBeyondPrefix { bit: u16 },
-    /// There are no leaves; an empty list has another kind of proof.
+    /// The proof has no leaves. An empty list requires a non-membership proof instead.
     #[error("proof has no leaves")]
     NoLeaves,
     #[error("leaf {index} does not begin with the prefix")]
@@ -274,7 +274,7 @@ impl ListProof {
         Reader::whole(bytes, ListProof::decode_from)
     }
 
-    /// Reads one proof and leaves what follows it to the caller.
+    /// Decodes one proof from the front of the reader, and leaves the remaining bytes unread.
     pub fn decode_from(reader: &mut Reader<'_>) -> Result<ListProof, DecodeError> {
         let field = "form of the list proof";
         match reader.u8(field)? {

@@ -73,7 +73,7 @@ pub trait TreeStore {
     }
 }
 
-/// How buckets are checked when they are read.
+/// Whether the state rows match the tree's height, which determines how loaded buckets are checked.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum RowsAt {
     /// The rows are those of the tree's own state: any difference is corruption.
@@ -149,7 +149,7 @@ impl StateTree {
         for (number, entry) in entries.into_iter().enumerate() {
             let node = match entry.kind {
                 EntryKind::Bucket { prefix } => {
-                    // A subtree hangs off the lower of the two branches that separate it from its neighbors.
+                    // A subtree is the child of the deeper of the two branches that separate it from its neighbors.
                     let after = separators.get(number + 1).copied().unwrap_or(0);
                     let prefix_bits = entry.separator.max(after) + 1;
                     let leaf_count = entry.leaf_count as u16;

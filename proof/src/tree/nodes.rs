@@ -7,7 +7,7 @@ use std::ops::{Index, IndexMut};
 
 use ledger_types::Digest;
 
-/// Position of the bits of an ID that select the array.
+/// Bit offset of the part of a node ID that selects the arena.
 const KIND_SHIFT: u32 = 30;
 const INDEX_MASK: u32 = (1 << KIND_SHIFT) - 1;
 
@@ -114,7 +114,7 @@ pub(super) struct Bucket {
 }
 
 impl Bucket {
-    /// A bucket that has to be read from the rows.
+    /// Creates a bucket whose leaves must be loaded from the state rows.
     pub(super) fn stored(prefix: Box<[u8]>, prefix_bits: u16, leaf_count: u16) -> Bucket {
         Bucket { prefix, prefix_bits, leaf_count, packed: Box::default() }
     }

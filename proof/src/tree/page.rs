@@ -110,7 +110,7 @@ impl PageEncoder<'_> {
     }
 }
 
-/// A reference to a stored page, from another page or an anchor.
+/// A reference to a stored page, held by its parent page or by the tree's root record.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct PageReference {
     /// The page's ID.

@@ -58,7 +58,7 @@ impl Rows {
             .collect()
     }
 
-    /// The root by the recursive definition.
+    /// Reference implementation: computes the state root recursively.
     fn naive_root(&self) -> Digest {
         naive(&self.naive_leaves())
     }
@@ -113,7 +113,7 @@ fn key(dice: &mut Dice) -> Vec<u8> {
     }
 }
 
-/// A vault's tree with its rows and the data that a replica keeps about both.
+/// A vault's state tree, state rows and bookkeeping, as a replica maintains them.
 struct Replica {
     rows: Rows,
     tree: StateTree,
@@ -188,7 +188,7 @@ impl Replica {
         assert_eq!(proof.verify(&self.tree.root(), key), Ok(expected));
     }
 
-    /// Exactly the stored pages are reachable from the anchor.
+    /// Asserts that the pages reachable from the root record are exactly the stored pages.
     fn check_pages(&self) {
         let mut reached = BTreeSet::new();
         let mut waiting: Vec<(u64, u64)> = self.anchor.root_page.into_iter().collect();
@@ -351,7 +351,7 @@ fn page_encoding_is_stable() {
     }
 }
 
-/// A tree with flushed pages and nothing loaded.
+/// Builds a replica whose tree is flushed to pages and not loaded.
 fn stored_replica() -> Replica {
     let mut replica = Replica::new();
     replica.block((0..3000u64).map(|n| (n.to_be_bytes().to_vec(), Some(record(n)))).collect());

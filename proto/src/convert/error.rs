@@ -95,7 +95,7 @@ impl ConvertError {
     }
 }
 
-/// Converts each item of a list; an error names the item.
+/// Converts each item of a list. An error includes the index of the invalid item.
 pub(super) fn each<T, U, E: Into<ConvertError>>(
     list: &'static str,
     items: impl IntoIterator<Item = T>,

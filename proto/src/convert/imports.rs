@@ -35,7 +35,7 @@ pub fn chunk_operations(chunk: v1::ImportChunk) -> Result<Vec<Operation>, Conver
 mod tests {
     use super::*;
 
-    fn tie(subject: &str) -> v1::Relationship {
+    fn relationship_of(subject: &str) -> v1::Relationship {
         let (resource, relation) = ("doc:1".to_owned(), "viewer".to_owned());
         v1::Relationship { resource, relation, subject: subject.to_owned() }
     }
@@ -49,7 +49,7 @@ mod tests {
         let chunk = v1::ImportChunk {
             number: 3,
             entities: vec![entity("k")],
-            relationships: vec![tie("user:a"), tie("user:b")],
+            relationships: vec![relationship_of("user:a"), relationship_of("user:b")],
         };
         let operations = chunk_operations(chunk).unwrap();
         assert_eq!(operations.len(), 3);
@@ -65,14 +65,14 @@ mod tests {
             |entities, relationships| v1::ImportChunk { number: 1, entities, relationships };
         let field = |chunk| chunk_operations(chunk).unwrap_err().field();
         assert_eq!(field(chunk(vec![entity("k"), entity("")], vec![])), "chunk.entities[1].key");
-        let bad = vec![tie("a"), tie("")];
+        let bad = vec![relationship_of("a"), relationship_of("")];
         assert_eq!(field(chunk(vec![], bad)), "chunk.relationships[1].subject");
         let condition =
             v1::SetCondition { condition: Some(v1::set_condition::Condition::NotExists(true)) };
         let conditional = v1::SetEntity { condition: Some(condition), ..entity("k") };
         assert_eq!(field(chunk(vec![conditional], vec![])), "chunk.entities[0].condition");
         assert_eq!(field(chunk(vec![], vec![])), "chunk.entities");
-        let many = vec![tie("a"); OPERATIONS_MAX + 1];
+        let many = vec![relationship_of("a"); OPERATIONS_MAX + 1];
         assert_eq!(field(chunk(vec![], many)), "chunk.entities");
     }
 }

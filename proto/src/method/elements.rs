@@ -91,7 +91,7 @@ pub enum ElementError {
     /// The message contains a group, which proto3 does not support. Counting stopped at the group.
     #[error("the message contains an unsupported protobuf group")]
     Group,
-    /// The message is malformed; the decoder cannot get further than the count did.
+    /// The message is malformed. Decoding would fail no later than counting did.
     #[error("the message is malformed")]
     Malformed,
 }
@@ -283,7 +283,7 @@ mod tests {
         let rejected = Err(ElementError::TooMany { max: REQUEST_ELEMENTS_MAX });
         let count =
             |message: &[u8]| count_elements(v1::WriteRequest::SHAPE, message, REQUEST_ELEMENTS_MAX);
-        // Operations; a namespace, a string and a number repeated; an unknown field.
+        // Repeated operations; repeated namespace, string and number fields; and an unknown field.
         for number in [5, 1, 4, 6, 15] {
             assert_eq!(count(&bomb(number)), rejected, "field {number}");
         }

@@ -119,7 +119,7 @@ mod tests {
     const ROOT: &str = include_str!("../../../Cargo.toml");
 
     /// Findings after a replacement in the Dockerfile and one in the manifest.
-    fn after(image: (&str, &str), manifest: (&str, &str)) -> String {
+    fn findings_after_replacing(image: (&str, &str), manifest: (&str, &str)) -> String {
         assert!(DOCKERFILE.contains(image.0), "{image:?}");
         assert!(ROOT.contains(manifest.0), "{manifest:?}");
         let text = DOCKERFILE.replacen(image.0, image.1, 1);
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn shipped_image_caches_rocksdb_layer() {
-        assert_eq!(after(("", ""), ("", "")), "");
+        assert_eq!(findings_after_replacing(("", ""), ("", "")), "");
     }
 
     #[test]
@@ -147,7 +147,7 @@ mod tests {
             ("grep '^rocksdb = '", "grep rocksdb", "takes no line"),
             ("COPY --from=rocksdb", "COPY --from=tools", "no later stage uses"),
         ] {
-            let findings = after((from, to), ("", ""));
+            let findings = findings_after_replacing((from, to), ("", ""));
             assert!(findings.contains(message), "{from} -> {to} gave {findings:?}");
         }
         for (from, to, message) in [
@@ -155,7 +155,7 @@ mod tests {
             ("\nrocksdb = {", "\n  rocksdb = {", "has 0 lines"),
             ("\nrocksdb = {", "\nrocksdb = 1\nrocksdb = {", "has 2 lines"),
         ] {
-            let findings = after(("", ""), (from, to));
+            let findings = findings_after_replacing(("", ""), (from, to));
             assert!(findings.contains(message), "{from:?} -> {to:?} gave {findings:?}");
         }
     }

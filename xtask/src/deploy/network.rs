@@ -75,7 +75,7 @@ fn flows(spec: &Value, direction: &str, peers: [&str; 2]) -> BTreeSet<Flow> {
     flows
 }
 
-/// A rule without names matches everything.
+/// A rule that lists no peers or ports matches all of them.
 fn or_any(names: impl Iterator<Item = String>) -> Vec<String> {
     let names: Vec<String> = names.collect();
     if names.is_empty() { vec![ANY.to_owned()] } else { names }

@@ -42,7 +42,7 @@ pub fn render(rows: &[Row<'_>], caption: &str) -> String {
     )
 }
 
-/// One row whose upper edge is at `top`. `scale` is the length of a ratio of 1.
+/// Renders one row of the chart with its upper edge at `top`. `scale` is the bar length for a ratio of 1.
 fn bar(row: &Row<'_>, ratio: f64, scale: f64, top: usize) -> String {
     let color = if ratio >= 1.0 { AHEAD } else { BEHIND };
     let rates = [row.measured, row.baseline].into_iter().flatten();
@@ -60,7 +60,7 @@ fn bar(row: &Row<'_>, ratio: f64, scale: f64, top: usize) -> String {
         baseline = top + 13,
         label = escape(row.load.label),
         width = ratio * scale,
-        // Right of the dashed line, which would cross the text of a short bar.
+        // Place the label right of the dashed line, which would otherwise cross the text of a short bar.
         ratio_x = BARS_LEFT + ratio.max(1.0) * scale + 6.0,
         right = WIDTH - 8,
         rates = rates.join(" / "),

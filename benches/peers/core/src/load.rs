@@ -23,7 +23,7 @@ pub enum Mix {
     Engine,
 }
 
-/// The client through which Ledger gets the requests.
+/// The client API that sends the requests to Ledger.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Api {
     /// The Rust client with its default settings.

@@ -44,7 +44,7 @@ impl Row<'_> {
         matches!(self.load.comparison, Comparison::CpuAtMost(_))
     }
 
-    /// `None` unless both runs completed operations.
+    /// Returns the ratio of the measurement to its baseline; `None` unless both runs completed operations.
     pub(crate) fn ratio(&self) -> Option<f64> {
         let (measured, baseline) = (self.measured?, self.baseline?);
         let figure =
@@ -141,7 +141,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::load::find;
 
-    /// One second in which the servers use one core.
+    /// Builds a one-second measurement in which the servers use one core.
     pub(crate) fn second(operations: u64, latency_ms: u64) -> Measurement {
         let (mut measurement, second) = (Measurement::default(), Duration::from_secs(1));
         let request = Duration::ZERO..Duration::from_millis(latency_ms);

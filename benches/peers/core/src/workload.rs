@@ -9,7 +9,7 @@ use crate::zipfian::Zipfian;
 
 /// The relation of all relationships.
 pub const RELATION: &str = "viewer";
-/// The most operations in a request.
+/// Maximum operations in one preload request.
 pub const PRELOAD_OPERATIONS_MAX: usize = 512;
 const VALUE_BYTES: usize = 256;
 const TRANSACTION_OPERATIONS: usize = 100;
@@ -58,12 +58,12 @@ pub enum Reply {
 pub enum Expected {
     /// The reply must equal the given one.
     Exactly(Reply),
-    /// The permanent subjects of one resource, and any of its temporary ones.
+    /// The reply must list the permanent subjects of one resource, plus any of its temporary ones.
     Subjects,
 }
 
 impl Expected {
-    /// Errors: the reply is not the expected one.
+    /// Checks a reply. Fails if it differs from the expected one.
     pub fn check(self, reply: Reply) -> Result<(), String> {
         match (self, reply) {
             (Expected::Exactly(expected), _) if expected == reply => Ok(()),

@@ -44,7 +44,7 @@ pub(crate) struct RestoreOptions {
 }
 
 pub(crate) async fn run(options: &RestoreOptions, global: &GlobalOptions) -> Result<(), Failure> {
-    // Checked before the file is read, which may take minutes.
+    // Validate the options before reading the file, which may take minutes.
     if let Some(NamespaceChoice::Either(_)) = options.new_name.as_deref().map(names::namespace) {
         return Err(Failure::usage(
             "a namespace name must not be a number: it would be mistaken for an ID",

@@ -62,7 +62,7 @@ pub(crate) async fn run(
         let _ = client.status_of(&address).await;
     }
     let mut checks = Vec::new();
-    // Draws nothing unless standard error is a terminal.
+    // The spinner is hidden unless standard error is a terminal.
     let progress = ProgressBar::new_spinner();
     progress.enable_steady_tick(TICK);
     for address in client.addresses() {

@@ -179,7 +179,8 @@ impl Marks<'_> {
     }
 
     fn find(self, bytes: &[u8]) -> Vec<(usize, Draw)> {
-        // Most placeholders follow the previous one. Searching from the start took seconds for large batches.
+        // Search from the previous placeholder, which most follow. Searching from the start takes seconds for large
+        // batches.
         let mut previous = 0;
         let slot = |(mark, draw): (Vec<u8>, Draw)| {
             let mut places = (previous..bytes.len()).chain(0..previous);

@@ -37,7 +37,7 @@ fn entity(number: u64) -> Vec<u8> {
 fn eviction_keeps_tree_within_budget_and_preserves_root() {
     const KEYS: u64 = 10_000;
     let (mut replica, mut dice) = (Replica::new(), Dice(7));
-    // In key order, so that most of the time goes into the random batches below.
+    // Insert in key order, which is fast, so that the random batches below dominate the run time.
     let entities: BTreeSet<Vec<u8>> = (0..KEYS).map(entity).collect();
     let entities = Vec::from_iter(entities);
     for some in entities.chunks(ROUND_KEYS as usize) {

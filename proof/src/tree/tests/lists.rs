@@ -4,7 +4,7 @@ use ledger_types::StateKey;
 
 use super::*;
 
-/// Keys of every kind; many share prefixes, some are prefixes of others.
+/// Generates a random state key of any kind. Many keys share prefixes, and some are prefixes of others.
 fn list_key(dice: &mut Dice) -> Vec<u8> {
     let resource = resource(dice);
     let relation = RELATIONS[dice.roll(3) as usize];
@@ -24,7 +24,7 @@ fn resource(dice: &mut Dice) -> String {
     format!("{kind}:{}", dice.roll(20))
 }
 
-/// Prefixes of every kind: their lists are empty, short or long.
+/// Generates a random prefix, whose list may be empty, short or long.
 fn list_prefix(dice: &mut Dice) -> Vec<u8> {
     let resource = resource(dice);
     let subject = format!("user:{}", dice.roll(15));
@@ -49,7 +49,7 @@ fn expiring(number: u64, expires_at: u64) -> Record {
     Record { expires_at, ..record(number) }
 }
 
-/// What lies on this side of the leaf at `index` on its path: the definition of a page's sides.
+/// Reference implementation: the sibling hashes on one side of the path to the leaf at `index`.
 fn naive_side(leaves: &[(&[u8], Digest)], index: usize, side: usize) -> Vec<(u16, Digest)> {
     let [(first, _), .., (last, _)] = leaves else { return Vec::new() };
     let bit = bits::first_difference(first, last).expect("keys are distinct");
@@ -166,7 +166,7 @@ proptest! {
 
 const ALL: ListLimits = ListLimits { items: 10_000, leaf_bytes: 1 << 24 };
 
-/// A vault with many relationships and nothing in memory.
+/// Builds a vault with many relationships, whose tree is stored but not loaded.
 fn stored_lists() -> Replica {
     let mut replica = Replica::new();
     let mut dice = Dice(77);
@@ -279,7 +279,7 @@ fn list_proof_fails_on_mismatched_rows() {
     assert!(made.is_err(), "rows that are all gone are no empty list");
 }
 
-/// The run and both sides of it are as deep as keys are long.
+/// The listed leaves and their sibling paths have the maximum depth that the key length allows.
 #[test]
 fn list_proof_handles_maximum_depth() {
     let mut replica = Replica::new();

@@ -43,7 +43,7 @@ pub(super) async fn run(job: Job<'_>, new_name: &str) -> Result<(), Failure> {
     let complete = existing(client, manifest, new_name, vaults).await?;
     if complete.is_some_and(|(_, count)| count < vaults.len()) {
         // The namespace was restored with fewer vaults. Its clients would see the additional ones partially restored.
-        return Err(taken(new_name));
+        return Err(name_taken_error(new_name));
     }
     if complete.is_none() {
         existing(client, manifest, &part_name, vaults).await?;
@@ -129,7 +129,7 @@ fn import_name(manifest: &Manifest, vault: &VaultSummary) -> String {
     )
 }
 
-fn taken(name: &str) -> Failure {
+fn name_taken_error(name: &str) -> Failure {
     Failure::failed(format!("namespace {name:?} already exists"))
 }
 
@@ -149,11 +149,11 @@ async fn existing(
     let others = client.vaults(Some(namespace)).await?;
     for vault in std::iter::once(own).chain(others.iter().map(|one| one.vault)) {
         let source = vaults.iter().find(|one| one.metadata.vault == vault.vault.0);
-        let source = source.ok_or_else(|| taken(name))?;
+        let source = source.ok_or_else(|| name_taken_error(name))?;
         let has_blocks = client.tip(vault).await?.height > 0;
         let import = client.import(vault, &import_name(manifest, source)).await?;
         if has_blocks && import.durable() == 0 {
-            return Err(taken(name));
+            return Err(name_taken_error(name));
         }
     }
     Ok(Some((namespace, others.len() + 1)))

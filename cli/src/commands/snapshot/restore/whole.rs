@@ -93,7 +93,7 @@ pub(super) async fn run(job: Job<'_>) -> Result<(), Failure> {
 fn result(options: &RestoreOptions, is_repeated: bool) -> &'static str {
     match (options.dry_run, is_repeated, &options.namespace) {
         (true, _, _) => "nothing was changed",
-        // An operator who wants to undo a mistake must not assume that this run did so.
+        // State explicitly that a repeated restore does not revert later writes, since an operator may expect that.
         (false, true, _) => {
             "already restored, so nothing was changed; use --in-place to revert later writes"
         }
