@@ -80,7 +80,7 @@ impl NodeSlot {
         self.stage.send_if_modified(|now| std::mem::replace(now, stage.max(*now)) < stage);
     }
 
-    /// Waits until the node drains. Costs nothing in the meantime, so every open stream may wait.
+    /// Waits until the node starts to drain. Does not poll, so every open stream can afford to wait.
     pub async fn drained(&self) {
         let _ = self.stage.subscribe().wait_for(|stage| *stage >= Stage::Draining).await;
     }

@@ -69,9 +69,9 @@ fn router(api: Api, metrics: Arc<RequestMetrics>) -> Router {
         .route("/readyz", get(ready))
         .route(&format!("{}{{*file}}", log_files::LOG_PREFIX), get(log_files::file))
         .merge(page::router(api.clone()))
-        .layer(from_fn_with_state(api.clone(), hide))
+        .layer(from_fn_with_state(api.clone(), restrict_to_public_paths))
         .layer(map_response(page::guard))
-        .layer(from_fn(mark))
+        .layer(from_fn(mark_busy))
         .with_state(HttpState { slot, api, metrics, log_requests, scrapes })
 }
 
@@ -87,7 +87,7 @@ impl Connected<IncomingStream<'_, Acceptor>> for ConnectedCaller {
 
 /// Marks a connection as busy while a request is being served. A connection with only a partial request counts as idle,
 /// and may be evicted.
-async fn mark(
+async fn mark_busy(
     ConnectInfo(ConnectedCaller(caller)): ConnectInfo<ConnectedCaller>,
     request: Request,
     next: Next,
@@ -100,7 +100,7 @@ async fn mark(
 
 /// Restricts the listener to probes and metrics while authorization is enabled, because it does not authenticate
 /// clients.
-async fn hide(State(api): State<Api>, request: Request, next: Next) -> Response {
+async fn restrict_to_public_paths(State(api): State<Api>, request: Request, next: Next) -> Response {
     if !api.is_authorization_disabled() && !PUBLIC_PATHS.contains(&request.uri().path()) {
         let reason =
             "authorization is enabled, and the HTTP listener does not authenticate clients\n";
@@ -219,13 +219,13 @@ mod tests {
         assert!(types.windows(2).all(|two| two[0] != two[1]), "no name is used twice: {types:?}");
         assert!(get_text(address, "/nothing").await.starts_with("HTTP/1.1 404"));
         assert_logs_are_rejected(address).await;
-        assert_page_is_there(address).await;
+        assert_page_is_served(address).await;
         stop.send(()).unwrap();
         serving.await.unwrap().unwrap();
     }
 
     /// Checks that the web page is served before bootstrap, and reports that state.
-    async fn assert_page_is_there(address: std::net::SocketAddr) {
+    async fn assert_page_is_served(address: std::net::SocketAddr) {
         let page = get_text(address, "/").await;
         assert!(
             page.starts_with("HTTP/1.1 200") && page.contains("<title>Ledger</title>"),

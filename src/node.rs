@@ -208,7 +208,7 @@ async fn serve(
         leave(&running.context).await;
     }
     slot.enter(Stage::Stopping);
-    limit_stop();
+    start_shutdown_watchdog();
     stop.send_replace(true);
     peers.close();
     running.context.snapshots.close();
@@ -239,7 +239,7 @@ async fn wait_for_shutdown<G, H>(
 
 /// Aborts the process if the rest of the shutdown hangs. The supervisor may allow an hour before it kills the process,
 /// to leave time for [`wait_to_leave`].
-fn limit_stop() {
+fn start_shutdown_watchdog() {
     let limited = end_within(STOP_TIME_MAX, || {
         error!(seconds = STOP_TIME_MAX.as_secs(), "graceful shutdown timed out; aborting");
         log_output::flush();

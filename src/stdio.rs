@@ -69,7 +69,7 @@ pub(crate) fn usage(error: &mut clap::Error) {
 
 fn as_text(value: &ContextValue) -> Option<ContextValue> {
     let text = |text: &String| printable(text).into_owned();
-    // Without colors: their escape sequences cannot be distinguished from the user's input.
+    // Disable colors, because their escape sequences cannot be distinguished from the user's input.
     let styled = |styled: &StyledStr| StyledStr::from(text(&styled.to_string()));
     match value {
         ContextValue::String(one) => Some(ContextValue::String(text(one))),

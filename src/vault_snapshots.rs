@@ -90,7 +90,7 @@ impl VaultSnapshots {
         go_on: &dyn Fn() -> bool,
     ) -> Result<VaultSnapshot, VaultSnapshotError> {
         let view = reader.view();
-        // Check after the view was taken, because only then is the view known to be one that the caller wants.
+        // Check `go_on` after taking the view, so that the caller's preconditions hold for this view.
         if !go_on() {
             return Err(VaultSnapshotError::Stopped);
         }
@@ -99,7 +99,7 @@ impl VaultSnapshots {
         let path = self.files.path(vault, row.height);
         let (height, state_root) = (row.height, row.state_root);
         let snapshot = VaultSnapshot { height, state_root, path };
-        if is_of(&snapshot.path, &row) {
+        if has_snapshot_of(&snapshot.path, &row) {
             return Ok(snapshot);
         }
         let mut growing = self.files.grow(vault, row.height, go_on)?;
@@ -148,8 +148,8 @@ fn check_alive(row: &VaultRow) -> Result<(), VaultSnapshotError> {
     if row.status.is_deleted() { Err(VaultSnapshotError::Deleted) } else { Ok(()) }
 }
 
-/// True if there is a snapshot of the block that the row names.
-fn is_of(path: &Path, row: &VaultRow) -> bool {
+/// True if a snapshot of the vault's tip block already exists at `path`.
+fn has_snapshot_of(path: &Path, row: &VaultRow) -> bool {
     let Ok(Some(manifest)) = VaultSnapshotManifest::beside(path) else { return false };
     let is_long_enough = path.metadata().is_ok_and(|file| file.len() == manifest.bytes);
     is_long_enough && manifest.block_hash == row.block_hash.to_string()

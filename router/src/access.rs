@@ -17,7 +17,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// The identity with this name.
+    /// Creates an identity with the given name.
     pub fn new(name: impl Into<String>) -> Identity {
         let name = name.into();
         Identity { grants: grant_prefix(&name), name }

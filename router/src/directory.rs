@@ -91,7 +91,7 @@ impl Directory {
         }
     }
 
-    /// True if every vault is held, not only the recently requested ones.
+    /// True if the cache holds every vault, not only the recently requested ones.
     pub fn holds_all_vaults(&self) -> bool {
         matches!(&*self.vaults.lock(), VaultTable::All(_))
     }
@@ -165,7 +165,7 @@ impl Directory {
         tables.nodes.values().find(has_name).cloned()
     }
 
-    /// A node by its store ID.
+    /// Looks up a node by its store ID.
     pub fn node_of_store(&self, store: StoreId) -> Option<Arc<NodeEntity>> {
         self.tables.read().nodes.values().find(|node| node.store_id == store).cloned()
     }
@@ -196,7 +196,7 @@ impl Directory {
         tables.tombstones.values().filter(|stone| stone.node == node).copied().collect()
     }
 
-    /// A namespace by its ID, in any state.
+    /// Looks up a namespace by ID, in any lifecycle state.
     pub fn namespace(&self, id: NamespaceId) -> Option<Arc<NamespaceEntity>> {
         self.tables.read().namespaces.get(&id).cloned()
     }
@@ -234,8 +234,8 @@ impl Directory {
         }
     }
 
-    /// Up to `limit` vaults above `after` in order, of one namespace or of all, including each namespace's vault 0;
-    /// `None` if the cache holds only some of the vaults.
+    /// Lists up to `limit` vaults after `after` in key order, in one namespace or in all, including each namespace's
+    /// vault 0. Returns `None` if the cache is partial.
     pub fn vaults(
         &self,
         after: Option<VaultRef>,

@@ -31,8 +31,8 @@ impl LeaderHints {
         LeaderHints::default()
     }
 
-    /// Records who leads `shard` in `term`, or that a term began whose leader is unknown. A lower term changes nothing,
-    /// and within a term a known leader is kept: a term has at most one. Returns true if the hint changed.
+    /// Records the leader of `shard` in `term`, or a new term whose leader is unknown. Ignores older terms, and never
+    /// replaces a known leader within its term. Returns true if the hint changed.
     pub fn learn(&self, shard: ShardId, term: u64, leader: Option<NodeId>) -> bool {
         let mut hints = self.hints.write();
         let hint = hints.entry(shard).or_insert(LeaderHint { term: 0, leader: None });
@@ -76,7 +76,7 @@ impl LeaderHints {
         self.get(shard)?.leader
     }
 
-    /// Every hint, by shard.
+    /// Returns the leader hints of all shards.
     pub fn all(&self) -> Vec<(ShardId, LeaderHint)> {
         self.hints.read().iter().map(|(shard, hint)| (*shard, *hint)).collect()
     }

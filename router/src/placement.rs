@@ -14,8 +14,7 @@ pub struct Voter {
     pub replica_id: ReplicaId,
 }
 
-/// The replicas that may lead a shard: the voters of its current set, during a change only those that remain. A replica
-/// that is being added has no vote yet.
+/// Returns the voters that may lead a shard. Excludes learners, and voters that a membership change is removing.
 pub fn voters_of(shard: &ShardEntity) -> Vec<Voter> {
     let may_lead =
         |replica: &&ShardReplica| replica.in_new_set && replica.role == ReplicaRole::Voter;

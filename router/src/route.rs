@@ -36,7 +36,7 @@ pub struct RouteRequest {
     pub local: NodeId,
     /// True if another node forwarded the request, which must not be forwarded again.
     pub forwarded: bool,
-    /// How many nodes were tried without success: when no leader is known, each attempt picks another voter.
+    /// Number of failed attempts so far. While the leader is unknown, each attempt picks a different voter.
     pub attempt: u32,
 }
 

@@ -69,7 +69,7 @@ impl Api {
         let (call, mut message) = Call::begin(&self.slot, request)?;
         let grant =
             message.grant.as_mut().ok_or_else(|| Failure::field("grant", "grant is missing"))?;
-        // For a forwarded request, the forwarding node has already set this.
+        // In a forwarded request, the forwarding node has already set this field.
         if call.forwarder.is_none() {
             identity.name().clone_into(&mut grant.granted_by);
         }

@@ -58,7 +58,7 @@ pub async fn serve(
         .max_connection_age(CONNECTION_AGE + jitter);
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let signal = async move {
-        // A dropped sender means the same as a signal.
+        // A dropped sender also triggers the shutdown.
         let _ = stopped.await;
     };
     let serving =

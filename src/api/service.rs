@@ -51,7 +51,7 @@ const CHECKS_MAX: usize = 1;
 const SNAPSHOTS_MAX: usize = 1;
 /// Maximum concurrent on-demand expiry scans per node. Each one reads all entities of a vault.
 const REMOVALS_MAX: usize = 1;
-/// A client's share of the stream permits until the configuration is available.
+/// Percentage of the stream permits that one client may hold before the configuration is loaded.
 const CLIENT_SHARE_PERCENT_EARLY: usize = 25;
 
 /// The permit pool of a data stream. Each has [`DATA_STREAMS_PER_NODE_MAX`] permits.
@@ -125,7 +125,7 @@ impl Api {
         Api { was_authorization_enabled, ..self }
     }
 
-    /// Returns the holder of this node's lifecycle stage and services.
+    /// Returns the slot that holds this node's lifecycle stage and services.
     pub fn slot(&self) -> &Arc<NodeSlot> {
         &self.slot
     }

@@ -38,7 +38,7 @@ impl StoreReplacement for StoreReplacementService {
                 Failure::field("mac", "mac failed verification with the join secret").into()
             );
         }
-        // A node does not report to itself: its check must have the same result before it starts to serve.
+        // Reject a node's own store, so that its quorum check gives the same result at startup and while serving.
         let corrupt = (self.context.directory.copy.node_of_store(store))
             .filter(|node| {
                 node.state != NodeState::Removed && node.id != self.context.identity.node

@@ -32,7 +32,7 @@ impl DiskGauge {
         *self.space.lock()
     }
 
-    /// True while local sync latency is several times that of the peers.
+    /// True while the local fsync latency is several times higher than that of the peers.
     pub fn is_slow(&self) -> bool {
         self.is_slow.load(Ordering::Relaxed)
     }

@@ -30,11 +30,11 @@ const STEP_DOWN_TIME: Duration = Duration::from_secs(5 * 60);
 pub enum Blocker {
     /// The clock is skewed against a majority of nodes. A leader's clock decides when entities expire.
     Clock,
-    /// The disk is several times slower than those of most nodes. Every write waits for the leader's disk.
+    /// The disk is several times slower than those of most nodes, which would delay every write that this node leads.
     SlowDisk,
     /// The disk is low on space, while those of most nodes are not.
     FullDisk,
-    /// A local vault is in quarantine. The code that detects this transfers its shard's leadership.
+    /// A local vault is quarantined. The signing services transfer the leadership of its shard.
     Quarantine,
     /// An operator requested a step-down, which has already transferred the node's leadership.
     SteppedDown,

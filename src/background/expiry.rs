@@ -37,7 +37,7 @@ const VAULTS_PER_POLL: usize = 32;
 const LIST_EVERY: Duration = Duration::from_secs(5);
 /// After a scan, a vault is not scanned again for this many times the scan's duration.
 const COOLDOWN_FACTOR: u32 = 20;
-/// Key for a transaction that changes nothing: it names expiry time 0, and an entity that never expires is never due.
+/// Placeholder key for a no-op expiry transaction. Its expiry time is 0, which means never, so nothing is removed.
 const NO_KEY: &str = "_time";
 /// Limits for one scan step of an on-demand removal.
 const STEP_LIMITS: StepLimits =
@@ -91,7 +91,7 @@ impl ExpiryTracker {
         applied: u64,
         list: impl FnOnce() -> Result<Vec<VaultRef>, E>,
     ) -> Result<Vec<VaultRef>, E> {
-        // Held throughout, so that vaults that are forgotten meanwhile invalidate the result.
+        // Hold the lock throughout, so that a concurrent `forget` invalidates this result.
         let mut listed = self.listed.lock();
         if listed.get(&shard) == Some(&applied) {
             return Ok(Vec::new());
@@ -137,7 +137,7 @@ impl ExpiryTracker {
 
     /// Skips a vault whose status allows no removals. It is still tracked, or every listing would return it again and
     /// starve the vaults after it.
-    fn pass_over(&self, vault: VaultRef, status: VaultStatus) {
+    fn skip_vault(&self, vault: VaultRef, status: VaultStatus) {
         self.begin(vault);
         // A deleted vault stays deleted.
         let soonest = (!status.is_deleted()).then_some(0);
@@ -248,7 +248,7 @@ impl Expiry {
         let mut listed: Option<Instant> = None;
         loop {
             tokio::time::sleep(pause).await;
-            // With a wrong clock, entities could look expired that are not.
+            // With a skewed clock, live entities could appear to be expired.
             let Some(now_s) = self.agreed_s() else { continue };
             let time_s = now_s.saturating_sub(kept_s);
             let mut vaults = self.resolver.vaults_due(time_s);
@@ -265,7 +265,7 @@ impl Expiry {
                     continue;
                 };
                 if row.status != VaultStatus::Active {
-                    self.resolver.pass_over(vault, row.status);
+                    self.resolver.skip_vault(vault, row.status);
                     continue;
                 }
                 self.scan_vault(vault, row, time_s).await;
@@ -388,7 +388,7 @@ impl Expiry {
         let body = WriteCommand {
             tx_id: TxId(rand::random()),
             client: EXPIRY_CLIENT.to_owned(),
-            // A retry finds nothing to remove, so it needs no deduplication.
+            // Removal is idempotent, so the transaction needs no deduplication.
             dedup: Dedup::None,
             actor: String::new(),
             operations: batch.iter().map(operation).collect(),

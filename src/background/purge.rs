@@ -65,7 +65,7 @@ struct PurgeScan {
     due: Vec<(VaultRef, VaultRow)>,
     /// Purged vaults whose disk space may not be reclaimed yet, up to the limit per scan.
     purged: Vec<VaultRef>,
-    /// Vaults in this node's shards whose block time ran ahead, up to the limit per scan.
+    /// Local vaults whose block time is ahead of the clock, up to the limit per scan.
     ahead: Vec<(VaultRef, VaultRow)>,
 }
 
@@ -87,7 +87,7 @@ impl PurgeScan {
             | VaultStatus::ReadOnly
             | VaultStatus::Restoring
             | VaultStatus::Recovering => {
-                // A read-only vault accepts no blocks, and the metadata gets new blocks anyway.
+                // Skip read-only vaults, which accept no blocks, and `_system`, whose next block resets its time.
                 let can_be_written = row.status == VaultStatus::Active
                     && row.owner != ShardId::SYSTEM
                     && rule.shards.contains(&row.owner);
@@ -127,7 +127,7 @@ fn pause(retention: Option<Duration>, took: Duration) -> Duration {
     of_retention.clamp(shortest, longest).max(took * COOLDOWN_FACTOR)
 }
 
-/// Purges deleted vaults, and resets block times that ran ahead.
+/// Purges deleted vaults, and resets vault block times that are ahead of the cluster clock.
 pub struct Purger {
     /// Access to the local shards.
     pub access: ClusterAccess,
@@ -160,7 +160,7 @@ impl Purger {
             let rule =
                 Rule { retention, now_ns: self.access.shards.now().wall_ns, shards, reclaimed };
             let scanning = tokio::task::spawn_blocking(move || {
-                // Based on the rows, not on this scan: this also retries what an earlier scan could not remove.
+                // Remove the snapshots of all purged vaults, which also retries removals that failed in earlier scans.
                 snapshots.remove_purged(&reader);
                 (scan(&reader, &rule), rule.reclaimed)
             });
@@ -208,8 +208,8 @@ impl Purger {
         ours.map(|status| status.shard).collect()
     }
 
-    /// True if this node leads the shard and the condition also holds by a majority of clocks. A hibernated shard is
-    /// woken: it has no leader to propose anything, and a node whose shards are all hibernated receives no clocks.
+    /// True if this node leads the shard and the condition holds at the time on which a majority of clocks agrees.
+    /// Wakes a hibernated shard, which has no leader to propose and exchanges no clock readings.
     fn may_end(&self, shard: ShardId, is_so: impl Fn(u64) -> bool) -> bool {
         if !self.access.shards.leads(shard) {
             if self.access.shards.status(shard).is_some_and(|status| status.is_hibernated) {

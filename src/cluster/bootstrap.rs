@@ -38,7 +38,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Source of peer addresses.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PeerSource {
-    /// A complete list of host:port, this node's own possibly among them.
+    /// A static list of `host:port` addresses, which may include this node's own.
     Listed(Vec<String>),
     /// A host name with a port, resolved again for every poll.
     Service(String),
@@ -60,7 +60,7 @@ pub struct BootstrapSettings {
 }
 
 impl BootstrapSettings {
-    /// The default timings.
+    /// Creates bootstrap settings with the default timeouts.
     pub fn new(peers: PeerSource, domain: Option<String>) -> BootstrapSettings {
         let (stable_time, interval) = (Duration::from_secs(2), Duration::from_millis(200));
         let proposer_time_max = Duration::from_secs(10);
@@ -379,7 +379,7 @@ fn persist_joined_membership(
     Ok(joined)
 }
 
-/// Logs what the node waits for when it changes, and periodically while it does not.
+/// Logs why bootstrap is waiting, whenever the reason changes and periodically otherwise.
 #[derive(Default)]
 struct WaitLog {
     last: Option<(String, Instant)>,

@@ -33,7 +33,7 @@ impl ConfirmedEntities {
         }
     }
 
-    /// True if the voters have confirmed this value before.
+    /// True if a quorum of `_system` has already confirmed this value.
     pub fn knows(&self, key: &str, value: &[u8]) -> bool {
         self.values.lock().get(key).is_some_and(|confirmed| confirmed == value)
     }

@@ -313,7 +313,7 @@ pub struct LocalMetadataService {
     cache: Arc<MetadataCache>,
     source: LocalSource,
     peers: Arc<PeerState>,
-    /// Registers one node at a time: the metadata must not change during the decision.
+    /// Serializes node registrations, so that the metadata does not change while one is being validated.
     joining: tokio::sync::Mutex<joining::JoinState>,
 }
 

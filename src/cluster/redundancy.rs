@@ -10,7 +10,8 @@ use ledger_router::Directory;
 use ledger_shard::StateReader;
 use ledger_types::{NodeId, ShardId, VaultRef};
 
-/// Voters that `_system` needs at most. It gets more in a large cluster, but only after a delay.
+/// Upper bound on the voters that `_system` needs to count as fully replicated. The planner may add more in a large
+/// cluster, after a delay.
 const SYSTEM_VOTERS_WANTED_MAX: usize = 3;
 
 /// How many voters each shard should have.

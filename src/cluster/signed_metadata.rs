@@ -42,7 +42,7 @@ impl ClusterAccess {
         {
             return true;
         }
-        // Checked before the lock as well, so that a known value does not wait for the confirmation of another.
+        // Check the cache before taking the lock, so that a confirmed value does not wait for another confirmation.
         if self.confirmed.knows(key, value) {
             return true;
         }

@@ -5,7 +5,7 @@ use ledger_proof::{EntryPosition, Threshold, TrustBundle};
 use ledger_shard::{VaultRow, genesis_rows};
 use ledger_types::{NodeId, OwnerEpoch, ShardId, StoreId, VaultRef};
 
-/// An active vault that this shard has owned since this epoch.
+/// Builds the metadata entity of an active vault with the given owner shard and owner epoch.
 pub(crate) fn vault_entity(vault: VaultRef, shard: u64, owner_epoch: u64) -> VaultEntity {
     VaultEntity {
         vault,
@@ -19,14 +19,14 @@ pub(crate) fn vault_entity(vault: VaultRef, shard: u64, owner_epoch: u64) -> Vau
     }
 }
 
-/// The row of a new vault that this shard has owned since this epoch.
+/// Builds the row of a new vault with the given owner shard and owner epoch.
 pub(crate) fn vault_row(shard: u64, owner_epoch: u64) -> VaultRow {
     let position = EntryPosition { shard, term: 1, index: 1, timestamp_ns: 1 };
     let rows = genesis_rows(VaultRef::new(1, 1), OwnerEpoch(owner_epoch), position);
     VaultRow::decode(rows[0].value.as_deref().expect("a value")).expect("a vault's row")
 }
 
-/// An active node, whose name, store and key are its number.
+/// Builds the metadata entity of an active node whose name, store ID and key are derived from its number.
 pub(crate) fn node_entity(number: u8) -> NodeEntity {
     NodeEntity {
         id: NodeId(number.into()),

@@ -46,7 +46,7 @@ fn addressable(bytes: u64) -> usize {
     usize::try_from(whole_mebibytes(bytes)).unwrap_or(usize::MAX)
 }
 
-/// Rounds down, so that `config print` can show a default both exactly and legibly.
+/// Rounds down to whole MiB, so that `config print` shows a default exactly and legibly.
 fn whole_mebibytes(bytes: u64) -> u64 {
     bytes / MIB * MIB
 }

@@ -44,7 +44,7 @@ pub(super) fn or_word<T>(
     parse(text).map(Some).map_err(|expected| format!("{expected}, or `{word}`"))
 }
 
-/// Like [`or_word`], for a component that takes zero to mean `word`. `parse` must reject zero.
+/// Like [`or_word`], but returns zero instead of `None` for `word`. `parse` must reject zero.
 pub(super) fn word_as_zero<T: Default>(
     text: &str,
     word: &str,

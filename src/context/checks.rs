@@ -11,7 +11,7 @@ use ledger_types::ShardId;
 
 use super::{NodeContext, NodeSlot, Stage};
 
-/// The driver steps at every tick. After this long without a step it counts as stuck.
+/// The driver counts as stuck after this many milliseconds without a step. It normally steps at every tick.
 const STEP_AGE_MAX_MS: u64 = 10_000;
 /// The event loop completes a liveness probe with its next sync. After this long without one, the disk counts as stuck.
 const PROBE_AGE_MAX: Duration = Duration::from_secs(30);

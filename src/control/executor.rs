@@ -135,7 +135,8 @@ impl Executor {
         }
     }
 
-    /// The future is boxed because it is recursive: a request to this node runs an operation.
+    /// Executes a controller's request. The future is boxed because it is recursive: a request to this node runs an
+    /// operation.
     #[cfg_attr(not(feature = "failpoints"), expect(unused_variables))]
     fn request(
         self: Arc<Executor>,

@@ -53,7 +53,7 @@ fn points(subject: Subject, request: &Request) -> (Option<&'static str>, Option<
         is(CommandKind::System).then(|| SystemCommand::decode(command.body).ok()).flatten();
     let before = match (subject, system) {
         (Subject::VaultMove(_), Some(SystemCommand::DecideVaultMove(decision))) => {
-            // A busy node may abort a move. A test that pauses after the decision then gets the next one.
+            // A busy node may abort a move; a test that pauses after the decision then pauses the next move instead.
             let decided = decision.released.map(|_| "handover::decided");
             return (Some("handover::confirmed"), decided);
         }

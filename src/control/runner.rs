@@ -48,7 +48,7 @@ impl Runner {
         self.executor.drive(Operation::new(controller), None).await
     }
 
-    /// The subjects with unfinished work, each with the reason.
+    /// Returns the subjects that controllers have not finished reconciling, each with the reason.
     pub fn waiting(&self) -> Vec<Waiting> {
         self.scheduler.lock().waiting(self.executor.now())
     }

@@ -70,7 +70,7 @@ pub(super) fn write_released(state: ReleasedState) -> internal::ReleasedVault {
     }
 }
 
-/// `None` if a hash is malformed.
+/// Decodes a released vault from its wire message; `None` if a hash is malformed.
 pub(super) fn read_released(state: internal::ReleasedVault) -> Option<ReleasedState> {
     let digest = |bytes: Vec<u8>| bytes.try_into().ok().map(Digest);
     let tip = ReleasedTip { height: state.height, block_hash: digest(state.block_hash)? };

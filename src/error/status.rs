@@ -158,7 +158,7 @@ pub(crate) fn of_transport(status: &Status) -> Option<Failure> {
         // This node rejected the message while receiving it.
         _ if !status.details().is_empty() => Some(Failure::Forwarded(status.clone())),
         Code::InvalidArgument if status.message().starts_with(TOO_MANY_ELEMENTS) => {
-            // Counting stopped at the limit.
+            // The actual size is unknown, because reading stopped at the limit.
             let (max, limit) = (REQUEST_ELEMENTS_MAX, "request_elements_max");
             Some(Failure::limit("message", limit, max + 1, max))
         }
@@ -168,7 +168,7 @@ pub(crate) fn of_transport(status: &Status) -> Option<Failure> {
                 "the request has a field number that this server version does not support",
             )
         }),
-        // Too large as received, or after decompression.
+        // The message exceeds the size limit, either as received or after decompression.
         Code::OutOfRange | Code::ResourceExhausted => {
             Some(Failure::RequestTooLarge { max: REQUEST_BYTES_MAX as u64 })
         }
@@ -244,7 +244,7 @@ impl Failure {
         facts.map(|(name, value)| (name.to_owned(), value)).collect()
     }
 
-    /// The limit that was reached: its name in `GetServerInfo` or among the request metadata, and its value.
+    /// Returns the name and value of the exceeded limit, as named in `GetServerInfo` or in the request metadata.
     fn bound(&self) -> Option<(&'static str, u64)> {
         match self {
             Failure::RequestTooLarge { max } => Some(("request_bytes_max", *max)),

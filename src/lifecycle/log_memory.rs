@@ -16,7 +16,7 @@ const LINE_EXTRA_BYTES: usize = 64;
 /// Maximum length of a line in bytes. Longer lines are truncated.
 const LINE_BYTES_MAX: usize = 16 << 10;
 /// Number of lines that a reader copies per lock acquisition.
-const STEP: usize = 1_024;
+const BATCH_LINES: usize = 1_024;
 
 /// In-memory log buffer of this process.
 pub static PROCESS_LOG: LazyLock<LogMemory> = LazyLock::new(|| LogMemory::new(KEPT_BYTES_MAX));
@@ -139,7 +139,7 @@ impl LogMemory {
     fn after(&self, number: u64) -> Vec<Arc<KeptLine>> {
         let kept = self.kept.lock();
         let begin = kept.lines.partition_point(|line| line.number <= number);
-        kept.lines.range(begin..).take(STEP).cloned().collect()
+        kept.lines.range(begin..).take(BATCH_LINES).cloned().collect()
     }
 }
 
@@ -173,7 +173,7 @@ mod tests {
     #[test]
     fn read_pages_without_gaps_and_applies_filters() {
         let log = LogMemory::new(1 << 20);
-        let count = 3 * STEP;
+        let count = 3 * BATCH_LINES;
         for number in 0..count {
             let level = if number % 10 == 0 { Level::WARN } else { Level::INFO };
             log.keep(level, &format!("Line {number}."));

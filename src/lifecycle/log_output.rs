@@ -137,7 +137,7 @@ mod tests {
         assert_eq!(read.recv_timeout(long).expect("written"), b"one\n");
         assert_eq!(read.recv_timeout(long).expect("written"), b"two\n");
 
-        // Nothing is read: the queue fills up, and no writer waits.
+        // The test does not read the output, so the queue fills up; writers must not block.
         let before = LINES_LOST.get();
         for _ in 0..LINES_QUEUED_MAX + 100 {
             output.write_all(b"more\n").expect("never fails");

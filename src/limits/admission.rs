@@ -100,8 +100,8 @@ impl Admission {
         debt.unwrap_or_default()
     }
 
-    /// Charges work whose cost is known only afterwards: as many operations as the namespace may do in the time it
-    /// took. Returns how long to wait before accepting more.
+    /// Charges work by its duration, converted to operations at the namespace's rate limit. Returns how long to wait
+    /// before accepting more work.
     pub fn charge_time(&self, namespace: NamespaceId, worked: Duration, now: Instant) -> Duration {
         let debt = self.with_bucket(namespace, now, |bucket, rate| bucket.take(rate, worked, now));
         debt.unwrap_or_default()

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 pub struct Rate {
     /// Tokens per second; at least 1.
     pub per_second: u64,
-    /// The bucket holds as many tokens as it gains in this time.
+    /// Bucket capacity, expressed as the time that it takes to refill an empty bucket.
     pub burst: Duration,
 }
 
@@ -47,7 +47,7 @@ impl TokenBucket {
     /// Takes tokens unconditionally, and returns the time until the resulting debt is repaid.
     pub fn take(&mut self, rate: Rate, cost: Duration, now: Instant) -> Duration {
         let full_at = self.full_at.max(now);
-        // A cost beyond the clock's range can never be paid.
+        // A cost that overflows the clock results in a debt that is never repaid.
         self.full_at = full_at.checked_add(cost).unwrap_or(full_at);
         self.debt(rate, now)
     }

@@ -122,7 +122,8 @@ impl RequestBody {
         Poll::Ready(failure.into())
     }
 
-    /// Counts `data`, which the reader appends to its part of the message.
+    /// Reserves memory for a chunk of the request body, and tracks its message boundaries. Errors if memory runs out or
+    /// a message is corrupt.
     fn take(&mut self, data: &[u8]) -> Result<(), Status> {
         let before = self.partial.bytes();
         let bytes = (before + data.len()) as u64;

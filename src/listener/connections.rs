@@ -69,7 +69,7 @@ impl Connections {
         Arc::new(Connections { limits, memory, metrics, arrivals, table })
     }
 
-    /// The table of the HTTP listener: its callers use almost no memory.
+    /// Creates the connection table of the HTTP listener, with a minimal memory budget.
     pub fn for_probes(total: usize, metrics: ListenerMetrics) -> Arc<Connections> {
         let limits = ConnectionLimits { total, per_address: (total / 4).max(1) };
         let bytes = 4 * total as u64 * REQUEST_BYTES_MIN;
@@ -189,8 +189,8 @@ impl Connections {
     }
 }
 
-/// The unit that the limit per address applies to: an IPv4 address, or the network half of an IPv6 address, since one
-/// machine can use the whole other half.
+/// Returns the key for the per-address limit: an IPv4 address, or the /64 prefix of an IPv6 address, since one machine
+/// can use a whole /64.
 pub(super) fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => {
@@ -201,7 +201,7 @@ pub(super) fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-/// A single connection with this much memory for its requests, and a function that returns what it holds.
+/// Creates a single connection with this memory budget, and a function that returns its current memory usage.
 #[cfg(test)]
 pub(crate) fn lone_caller(bytes: u64) -> (Arc<Caller>, impl Fn() -> u64) {
     let metrics = crate::metrics::RequestMetrics::new().grpc;

@@ -152,7 +152,7 @@ mod tests {
         let (ending, ended_now) = (Failure::UnreadStream, ended.clone());
         let parts = StreamLimits { permit: None, ending, time_max: SOON, ended: ended_now };
         let mut body = ReadTimeoutBody::new(responses, parts);
-        // The client polls for more, and there is nothing.
+        // The client polls while no response is available, which must not time out.
         assert!(tokio::time::timeout(4 * SOON, next(&mut body)).await.is_err());
         assert!(!sender.is_closed());
         sender.send(Bytes::from_static(b"an answer")).await.unwrap();

@@ -72,7 +72,8 @@ impl StreamPermitPool {
         StreamPermitPool { free: Arc::new(Semaphore::new(max)), clients: Quota::default(), metrics }
     }
 
-    /// Takes a permit for a client that may hold `client_max`; `None` for a stream that another node has counted.
+    /// Takes a stream permit, allowing each client at most `client_max`. `client` is `None` if the forwarding node has
+    /// already counted the stream.
     pub(crate) fn take(
         &self,
         client: Option<ClientAddress>,

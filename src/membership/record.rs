@@ -46,8 +46,8 @@ pub fn boots_row(store: StoreId) -> Vec<u8> {
     [ROWS_BOOTS, &store.0].concat()
 }
 
-/// The highest boot counter that a store was seen with, and its process: a store counts each start, so another process
-/// with the same counter runs on a copy. Row: `boots u64 ‖ process id 16`.
+/// The highest boot counter seen for a store, and the process that reported it. The counter increases at every start,
+/// so a different process with the same counter runs on a copy of the store. Row: `boots u64 ‖ process id 16`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SeenBoots {
     /// The highest boot counter seen; 0 if the store was never seen.
@@ -188,14 +188,14 @@ pub fn decode_voters(bytes: &[u8]) -> Result<Vec<Voter>, DecodeError> {
     Ok(voters)
 }
 
-/// This node's last status report to the metadata shard.
+/// The address and zone that this node last sent to the metadata shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Registration {
     /// The node's advertised address, as `host:port`.
     pub address: String,
     /// The node's failure zone.
     pub zone: String,
-    /// True once the metadata shard has applied this registration. Until then it may have this one or the previous one.
+    /// True once the metadata shard has applied this registration. Until then, the metadata may hold the previous one.
     pub is_taken: bool,
 }
 
@@ -244,7 +244,7 @@ pub fn decode_addresses(bytes: &[u8]) -> Result<Vec<(NodeId, String)>, DecodeErr
     Ok(addresses)
 }
 
-/// A row's value: the version and what `write` adds.
+/// Encodes a row's value: a version byte, followed by the output of `write`.
 fn versioned(write: impl FnOnce(&mut Writer<'_>)) -> Vec<u8> {
     let mut bytes = vec![VERSION];
     write(&mut Writer::new(&mut bytes));

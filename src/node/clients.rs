@@ -96,7 +96,7 @@ fn follow_certificates(
     });
 }
 
-/// Whether authorization was enabled when this store's node last knew; `None` if it never did.
+/// Returns the last authorization mode persisted in this store; `None` if there is none.
 pub(super) fn was_authorization_enabled(store: &Store) -> Result<Option<bool>, BootError> {
     Ok(store.meta(ROW_AUTHORIZATION_ENABLED)?.map(|value| value == [1]))
 }

@@ -118,7 +118,7 @@ impl NodeParts {
         let NodeParts { config, store, peers, .. } = &self;
         let identity = &established.identity;
         if let Some(genesis) = &established.bootstrapping {
-            found(store, genesis, identity.node)?;
+            create_system_replica(store, genesis, identity.node)?;
             peers.finish_bootstrap().map_err(BootstrapError::from)?;
         }
         let boot = boot::load(store, identity.node)?;
@@ -175,7 +175,7 @@ impl NodeParts {
             LocalMetadataService::new(access.directory.clone(), source.clone(), peers.clone());
         peers.serve(PeerServices { sink, resolver, directory: Arc::new(service) });
         if established.bootstrapping.is_some() && identity.node == NodeId(1) {
-            // The first initial member starts last, and is the preferred leader.
+            // Node 1 is the preferred leader of `_system` and starts last, so it campaigns immediately.
             shards.campaign(ShardId::SYSTEM);
         }
         let context = Arc::new(self.context(&access, &followers, fetcher, snapshots)?);
@@ -310,7 +310,7 @@ fn known_addresses(genesis: &GenesisPromise, peers: &PeerState) -> Result<Vec<St
 }
 
 /// Creates this initial member's replica of `_system`, unless it was created before a crash.
-fn found(store: &Store, genesis: &GenesisPromise, node: NodeId) -> Result<(), BootError> {
+fn create_system_replica(store: &Store, genesis: &GenesisPromise, node: NodeId) -> Result<(), BootError> {
     let table: Vec<Replica> = (1..)
         .zip(genesis.initial_members())
         .map(|(number, _)| Replica { replica_id: ReplicaId(number), node: NodeId(number) })

@@ -22,7 +22,7 @@ use crate::transport::forwarding_proof::FORWARDED_BY;
 
 /// Response header with the address of the leader, which the client should contact directly next time.
 pub const LEADER: &str = "ledger-leader";
-/// Response header with the shard that this leader leads.
+/// Response header with the ID of the shard to which the leader header refers.
 pub const SHARD: &str = "ledger-group";
 /// Requires the receiving node to serve the request itself or fail it. Nodes add it when forwarding. A client may send
 /// it too, but gains nothing by it.

@@ -51,7 +51,7 @@ const HOP_BY_HOP_HEADERS: [&str; 12] = [
     "user-agent",
 ];
 /// Prefixes of headers that the transport or the nodes use themselves.
-const OURS: [&str; 3] = ["grpc-", "ledger-", "proxy-"];
+const RESERVED_HEADER_PREFIXES: [&str; 3] = ["grpc-", "ledger-", "proxy-"];
 
 impl Call {
     /// Forwards a request to another node and returns its response.
@@ -301,7 +301,7 @@ fn with_metadata<Q>(
 ) -> Request<Q> {
     let is_kept = |name: &str| {
         !HOP_BY_HOP_HEADERS.contains(&name)
-            && !OURS.iter().any(|start| name.starts_with(start))
+            && !RESERVED_HEADER_PREFIXES.iter().any(|start| name.starts_with(start))
             && name != RESPONSE_BYTES_HEADER
     };
     let mut request = Request::new(message);

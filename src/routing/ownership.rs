@@ -17,7 +17,7 @@ pub(crate) struct Owner {
     pub epoch: OwnerEpoch,
 }
 
-/// If the vault's row does not match this owner, returns the first epoch in which the request can be served.
+/// If the vault's row does not match this owner, returns the earliest owner epoch in which the request can be served.
 fn expected_epoch(row: &VaultRow, owner: Owner) -> Option<OwnerEpoch> {
     let here = row.owned_row().owner_epoch;
     let is_owned = !row.is_released && (row.owner, here) == (owner.shard, owner.epoch);

@@ -136,7 +136,7 @@ fn check_forwarded(metadata: &MetadataMap) -> Result<(), Failure> {
     metadata.get(CHECKED).map(|_| ()).ok_or_else(|| Failure::not_ready(problem))
 }
 
-/// Returns the check that remains for a request while authorization is enabled; `None` if a node sent it.
+/// Returns the permit against which handlers authorize a request; `None` if the request comes from a node.
 pub(super) fn permit_of(
     context: &NodeContext,
     metadata: &MetadataMap,

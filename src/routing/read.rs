@@ -133,7 +133,7 @@ impl Call {
         attempt: u32,
     ) -> Result<ReadDestination, Failure> {
         #[cfg(feature = "failpoints")]
-        let freshness = sabotaged(freshness);
+        let freshness = inject_stale_read(freshness);
         if freshness.consistency == Consistency::Eventual && attempt == 0 {
             let destination = self.destination(vault, Reach::AnyReplica, attempt).await?;
             match destination {
@@ -142,7 +142,7 @@ impl Call {
                     Ok(row) if row.height >= freshness.height_min => {
                         return Ok(ReadDestination::Local(owner, Box::new(row)));
                     }
-                    // This replica is behind; the leader is not.
+                    // This replica lags behind the requested height, so use the leader.
                     Ok(_) | Err(Failure::WrongShard { .. }) => {}
                     Err(failure) => return Err(failure),
                 },
@@ -229,9 +229,9 @@ impl Call {
     }
 }
 
-/// Lets a test make this node serve stale reads: no read waits for anything.
+/// Fail point that downgrades every read to eventual consistency, so that tests can provoke stale reads.
 #[cfg(feature = "failpoints")]
-fn sabotaged(freshness: Freshness) -> Freshness {
+fn inject_stale_read(freshness: Freshness) -> Freshness {
     fail::fail_point!("sabotage::stale_read", |_| Freshness {
         consistency: Consistency::Eventual,
         ..freshness

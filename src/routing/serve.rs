@@ -72,8 +72,8 @@ impl Call {
         }
     }
 
-    /// Prepares another attempt after a failure that a stale route explains. Returns every other failure, and the last
-    /// one when there were too many attempts or they took too long.
+    /// Prepares a retry after a failure caused by a stale route. Returns the failure if it has another cause, or if the
+    /// attempt limit or the routing timeout is reached.
     pub(crate) async fn reroute(
         &self,
         failure: Failure,
@@ -84,7 +84,7 @@ impl Call {
             return Ok(());
         }
         let Ok(remaining) = self.deadline.check() else { return Err(failure) };
-        // The node that forwarded the request knows other nodes to try.
+        // Leave retries of a forwarded request to the forwarding node.
         let routes_max = if self.is_forwarded { 2 } else { ROUTES_MAX };
         let is_over =
             attempts.before + 1 >= routes_max || attempts.begun.elapsed() >= ROUTING_TIMEOUT;
@@ -132,7 +132,7 @@ impl Call {
 
     /// Updates the local metadata to what the leader of `_system` knows about the vault now.
     pub(crate) async fn refresh(&self, vault: VaultRef) -> Result<(), Failure> {
-        // This is this node's own request, even if the original one was forwarded.
+        // The lookup originates on this node, so it may be forwarded even if the client's request was.
         let request = self.route(VaultRef::SYSTEM, Reach::Leader, 0);
         let request = RouteRequest { forwarded: false, ..request };
         let revision = match self.resolve(&request).await? {

@@ -107,7 +107,7 @@ impl Drop for TipWatch {
     /// The last watcher removes the vault's entry.
     fn drop(&mut self) {
         let mut tips = self.feed.tips.lock();
-        // Under the lock, so that of two concurrent drops one is the last.
+        // Hold the lock, so that exactly one of two concurrent drops sees itself as the last watcher.
         self.tip = None;
         if tips.get(&self.vault).is_some_and(|sender| sender.receiver_count() == 0) {
             tips.remove(&self.vault);

@@ -12,14 +12,14 @@ const SUCCESSOR_PAUSE: Duration = Duration::from_millis(200);
 /// How often the progress of the transfers is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Starts a leadership transfer for each shard that this node leads. Each `attempt` picks another one, since one may be
-/// down.
+/// Starts a leadership transfer for each shard that this node leads. Each `attempt` picks a different target voter, in
+/// case one is down.
 pub fn transfer_leadership(shards: &ShardHandle, attempt: usize) {
     transfer_some(shards, attempt, |_| true);
 }
 
-/// Transfers leadership of the wanted shards to other voters, for at most `time_max`. Returns how many of them this
-/// node led at first, and how many it still leads, without those that have no other voter.
+/// Transfers leadership of the selected shards to other voters, waiting at most `time_max`. Returns how many this node
+/// led before and after. Shards without another voter are not counted.
 pub async fn drain_leadership(
     shards: &ShardHandle,
     time_max: Duration,
@@ -39,7 +39,7 @@ pub async fn drain_leadership(
     (first, left)
 }
 
-/// The wanted shards that this node leads and another voter could lead.
+/// Returns the selected shards that this node leads and that have another voter.
 fn led_shards(shards: &ShardHandle, wanted: impl Fn(ShardId) -> bool) -> Vec<ShardId> {
     let statuses = shards.statuses();
     let led = statuses.iter().filter(|one| one.role == Role::Leader && one.voters.len() > 1);

@@ -49,7 +49,8 @@ impl VaultContact {
         }
     }
 
-    /// True if the row of the last check has every block that was committed until a moment ago.
+    /// True if quorum contact was recent at the last check, so the row read then has all but the latest committed
+    /// blocks.
     pub fn is_fresh(&mut self) -> bool {
         self.state() == ContactState::Fresh
     }

@@ -85,7 +85,7 @@ impl Changes {
         due.into_iter().map(|(_, vault)| vault).collect()
     }
 
-    /// Makes a vault wait for another interval.
+    /// Postpones the vault's next checkpoint by one interval.
     pub(super) fn postpone(&self, vault: VaultRef) {
         if let Some(changed) = self.changed.lock().get_mut(&vault) {
             changed.since = Instant::now();

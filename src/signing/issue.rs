@@ -50,7 +50,8 @@ impl SigningServices {
         let own = async {
             let recorded = self.signer.record(state).await;
             if matches!(recorded, Err(SignError::Contradiction)) {
-                // This node can never sign this log. Only another leader can record the checkpoint that quarantines it.
+                // Signing would contradict an earlier signature. Transfer leadership, so that another node can record
+                // the checkpoint that quarantines the vault here.
                 transfer_shard(&self.access.shards, shard);
             }
             recorded.map_err(|error| sign_error_to_failure(error, state))
@@ -59,7 +60,7 @@ impl SigningServices {
             let collected = collect(self, &voters, shard, state).await;
             collected.map_err(|shortage| {
                 if shortage.contradicting > 0 && shortage.outdated == 0 {
-                    // The other voters may be right, so let one of them lead.
+                    // The local history may be the divergent one, so transfer leadership to another voter.
                     transfer_shard(&self.access.shards, shard);
                 }
                 Failure::from(shortage)

@@ -32,7 +32,7 @@ pub struct QuarantineError(String);
 /// The repair state of a quarantined vault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Repair {
-    /// No repair was attempted since this time, when the vault was quarantined or the node started.
+    /// The vault awaits its first repair, since the given time of its quarantine or of the node's start.
     Due(Instant),
     /// An operator requested a repair.
     Requested,

@@ -36,7 +36,8 @@ pub struct RecentReadRounds {
 }
 
 impl RecentReadRounds {
-    /// A recent or new round of a shard of this node. Errors: no quorum confirms it within `time_max`.
+    /// Returns a recent ReadIndex round of a local shard, or runs a new one. Errors if no quorum confirms it within
+    /// `time_max`.
     pub async fn recent(
         &self,
         shards: &ShardHandle,
@@ -59,7 +60,7 @@ impl RecentReadRounds {
 
 #[cfg(test)]
 impl ReadRound {
-    /// A round that began now.
+    /// Records a ReadIndex round that has just started.
     pub(crate) fn new(began_seconds: u64, index: u64) -> ReadRound {
         ReadRound { began_seconds, index, began: Instant::now() }
     }

@@ -14,7 +14,7 @@ use super::signer::Signer;
 use crate::cluster::ClusterAccess;
 use crate::shards::block_feed::BlockFeed;
 
-/// Everything with which a node signs checkpoints, and compares its history with those of others.
+/// The components that sign checkpoints and detect divergence between this node's history and that of its peers.
 pub struct SigningServices {
     /// Handles to this node's shards, the metadata cache and peers.
     pub access: ClusterAccess,

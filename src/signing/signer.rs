@@ -111,8 +111,8 @@ impl Signer {
         }
     }
 
-    /// Makes a record durable that forbids signing any log which does not contain `state`. Errors: the log head is
-    /// behind or contradicts what was signed before.
+    /// Persists `state` as the last signed log head, so that this node never signs a log that does not extend it.
+    /// Errors if `state` is older than an earlier signature or contradicts it.
     pub async fn record(&self, state: LogHead) -> Result<SignableCheckpoint, SignError> {
         let checkpoint = state.checkpoint(&self.domain);
         let log = self.log(state.vault, state.log_epoch);
@@ -154,8 +154,8 @@ impl Signer {
         self.key.sign_log(&state.checkpoint)
     }
 
-    /// Cosigns under the node's own name, with the second in which a ReadIndex round began whose index this node had
-    /// applied before it computed the log head.
+    /// Cosigns a checkpoint under this node's name. The timestamp must be the start, in Unix seconds, of a ReadIndex
+    /// round whose index this node had applied before it computed the log head.
     pub fn cosign(&self, state: &SignableCheckpoint, round_seconds: u64) -> NoteSignature {
         self.cosignatures.fetch_add(1, Ordering::Relaxed);
         self.key.cosign(&state.checkpoint, &self.node, round_seconds)
@@ -184,7 +184,7 @@ impl Signer {
     fn log(&self, vault: VaultRef, log_epoch: u64) -> Arc<SignStateCell> {
         let mut logs = self.logs.lock();
         if logs.len() >= LOGS_MAX {
-            // An unused entry can be read again; one in use must stay the only one of its log.
+            // Evict only unused entries: a second entry for a log that is in use would bypass its lock.
             logs.retain(|_, log| Arc::strong_count(log) > 1);
         }
         logs.entry((vault, log_epoch)).or_default().clone()
@@ -213,7 +213,7 @@ impl Signer {
         }
     }
 
-    /// True if the vault's log began with `size` blocks of that root.
+    /// True if the first `size` blocks of the vault's log have the given Merkle root.
     fn is_prefix(&self, state: &LogHead, size: u64, root: &Digest) -> Result<bool, ReadFault> {
         match self.reader.consistency(state.vault, size, state.size) {
             Ok(path) => Ok(verify_consistency(size, root, state.size, &state.root, &path).is_ok()),

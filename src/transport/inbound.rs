@@ -479,7 +479,7 @@ impl InboundStream {
         add(&metrics.bytes_in, bytes as u64);
         let count = messages.len();
         let messages: Vec<RaftMessage> =
-            messages.into_iter().filter(is_bounded).filter_map(intact).collect();
+            messages.into_iter().filter(is_bounded).filter_map(decode_checked).collect();
         let corrupt = count - messages.len();
         if corrupt > 0 {
             add(&metrics.corrupt, corrupt as u64);
@@ -489,14 +489,15 @@ impl InboundStream {
     }
 }
 
-/// False for a message that needs far more memory than its size. It is dropped: Raft tolerates lost messages.
+/// False for a message whose decoded form would be far larger than its encoding. Such messages are dropped, which Raft
+/// tolerates.
 fn is_bounded(wire: &ledger_proto::internal::GroupMessage) -> bool {
     let counted = count_elements(&RAFT_MESSAGE, &wire.payload, REQUEST_ELEMENTS_MAX);
     !matches!(counted, Err(ElementError::TooMany { .. } | ElementError::Group))
 }
 
 /// Decodes a message; `None` if its checksum is missing or wrong. Raft resends lost messages.
-fn intact(wire: ledger_proto::internal::GroupMessage) -> Option<RaftMessage> {
+fn decode_checked(wire: ledger_proto::internal::GroupMessage) -> Option<RaftMessage> {
     let checksum = wire.checksum;
     let message = RaftMessage {
         shard: ShardId(wire.group),

@@ -256,7 +256,7 @@ impl LaneTask {
                 }
                 Err(error) => error,
             };
-            self.lose(&error, is_reported);
+            self.drop_queued(&error, is_reported);
             is_reported = true;
             if let LinkError::Rejected(rejection) = &error {
                 self.shared.state.handle_rejection(rejection);
@@ -363,8 +363,8 @@ impl LaneTask {
         }
     }
 
-    /// Drops the queued messages, and reports the node once per period without a connection.
-    fn lose(&self, error: &LinkError, is_reported: bool) {
+    /// Drops the queued messages, and reports the peer as unreachable once per outage.
+    fn drop_queued(&self, error: &LinkError, is_reported: bool) {
         add(&self.shared.state.metrics().dropped_unsent, self.queue.clear() as u64);
         if is_reported {
             tracing::debug!(node_id = %self.node, lane = ?self.lane, %error, "peer is still unreachable");

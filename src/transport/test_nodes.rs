@@ -47,7 +47,7 @@ struct Rows {
     is_crashed: bool,
 }
 
-/// Rows that survive the node.
+/// In-memory membership rows that survive a simulated restart.
 #[derive(Default)]
 pub(crate) struct MemoryRows {
     rows: Mutex<Rows>,
@@ -399,7 +399,7 @@ pub(crate) fn voter(number: u64, node: &TestNode) -> Voter {
     Voter { node: NodeId(number), store: *store, public_key: credentials.public_key() }
 }
 
-/// Limits with a short backoff.
+/// Transport limits with a short reconnect backoff.
 pub(crate) fn limits() -> TransportLimits {
     let backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(100));
     TransportLimits { backoff, ..Default::default() }

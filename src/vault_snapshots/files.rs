@@ -36,7 +36,7 @@ pub(super) struct Files {
     /// Maps the disk's size to the space that must stay free.
     reserve: fn(u64) -> u64,
     /// Locked while snapshots are published or removed, never while one is written.
-    changing: Mutex<()>,
+    publish_lock: Mutex<()>,
 }
 
 type Outcome<T> = Result<T, VaultSnapshotError>;
@@ -50,7 +50,7 @@ impl Files {
     pub(super) fn new(data: &Path, reserve: fn(u64) -> u64) -> Files {
         // Operators see the paths, and have a different working directory.
         let data = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
-        Files { root: data.join(DIRECTORY), reserve, changing: Mutex::new(()) }
+        Files { root: data.join(DIRECTORY), reserve, publish_lock: Mutex::new(()) }
     }
 
     fn folder(&self, vault: VaultRef) -> PathBuf {
@@ -111,7 +111,7 @@ impl Files {
             Ok(file)
         });
         // The vault's directory may have been removed meanwhile.
-        let is_alone = self.changing.lock();
+        let is_alone = self.publish_lock.lock();
         is_wanted()?;
         let made = made.map_err(|error| self.write_failed(&manifest_path, error))?;
         file.commit().map_err(failed("commit", &path))?;
@@ -128,7 +128,7 @@ impl Files {
 
     /// Removes incomplete snapshots, and returns the number of files.
     pub(super) fn remove_leftovers(&self) -> io::Result<usize> {
-        let _alone = self.changing.lock();
+        let _alone = self.publish_lock.lock();
         let mut count = 0;
         for (vault, folder) in self.vaults()? {
             for path in leftovers(&folder, vault)? {
@@ -144,7 +144,7 @@ impl Files {
         &self,
         is_to_go: &dyn Fn(VaultRef) -> bool,
     ) -> io::Result<Vec<VaultRef>> {
-        let _alone = self.changing.lock();
+        let _alone = self.publish_lock.lock();
         let mut removed = Vec::new();
         for (vault, folder) in self.vaults()? {
             if is_to_go(vault) {
@@ -158,7 +158,7 @@ impl Files {
         Ok(removed)
     }
 
-    /// The vaults that have a directory, with its path.
+    /// Lists the vaults that have a snapshot directory, each with the directory's path.
     fn vaults(&self) -> io::Result<Vec<(VaultRef, PathBuf)>> {
         let named = |path: PathBuf| {
             let (namespace, vault) = path.file_name()?.to_str()?.split_once('-')?;
@@ -178,7 +178,7 @@ pub(super) struct SnapshotWriter<'a> {
     go_on: &'a dyn Fn() -> bool,
 }
 
-/// A complete, durable snapshot without its final name.
+/// A complete, synced snapshot file that has not been renamed into place yet.
 #[derive(Debug)]
 pub(super) struct FinishedSnapshot {
     file: AtomicFile,
@@ -254,8 +254,8 @@ fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
     }
 }
 
-/// The files of a vault by height, with whether each has its manifest.
-fn listed(folder: &Path, vault: VaultRef) -> io::Result<BTreeMap<u64, (PathBuf, bool)>> {
+/// Lists a vault's snapshot files by height, each with a flag that is true if its manifest exists.
+fn list_snapshots(folder: &Path, vault: VaultRef) -> io::Result<BTreeMap<u64, (PathBuf, bool)>> {
     let mut found = BTreeMap::new();
     for path in entries(folder)? {
         let name = path.file_name().and_then(|name| name.to_str());
@@ -269,7 +269,7 @@ fn listed(folder: &Path, vault: VaultRef) -> io::Result<BTreeMap<u64, (PathBuf, 
 
 /// Files that are not part of a complete snapshot.
 fn leftovers(folder: &Path, vault: VaultRef) -> io::Result<Vec<PathBuf>> {
-    let snapshots = listed(folder, vault)?;
+    let snapshots = list_snapshots(folder, vault)?;
     let mut found: Vec<PathBuf> = snapshots
         .values()
         .filter(|(_, is_whole)| !is_whole)
@@ -288,7 +288,7 @@ fn leftovers(folder: &Path, vault: VaultRef) -> io::Result<Vec<PathBuf>> {
 
 /// Removes all but the newest snapshots of a vault.
 fn prune(folder: &Path, vault: VaultRef) -> io::Result<()> {
-    let snapshots = listed(folder, vault)?;
+    let snapshots = list_snapshots(folder, vault)?;
     for (path, _) in snapshots.into_values().rev().skip(KEPT_PER_VAULT) {
         // Remove the manifest first, so that after a crash the file does not count as a snapshot.
         let manifest = VaultSnapshotManifest::path(&path);
@@ -351,7 +351,7 @@ mod tests {
             let path = bench.files.path(VAULT, height);
             VaultSnapshotManifest::beside(&path).unwrap().unwrap().check(&path).unwrap();
         }
-        // Ordered by number, not by name.
+        // Snapshots are ordered by height, not lexicographically by file name.
         assert_eq!(bench.names(), [pair(10), pair(100), pair(11)].concat());
     }
 

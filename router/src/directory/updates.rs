@@ -108,7 +108,8 @@ impl Directory {
         self.tables.write().revision = 0;
     }
 
-    /// Drops all vaults and caches this many from now on. For a node that has lost its replica of `_system`.
+    /// Drops all cached vaults and switches to an LRU cache of the given capacity. Called when the node loses its
+    /// replica of `_system`.
     pub fn forget_vaults(&self, cached: NonZeroUsize) {
         *self.vaults.lock() = VaultTable::new(VaultScope::Cached(cached));
     }

@@ -45,7 +45,7 @@ impl Api {
         &self.peers.local().name
     }
 
-    /// Addresses of all members; this node's own before it knows any.
+    /// Returns the addresses of all members, or only this node's address if no members are known yet.
     pub fn member_addresses(&self) -> Vec<String> {
         let members = self.slot.peek().map(|context| context.directory.members());
         let members = members.unwrap_or_default();
@@ -185,7 +185,7 @@ fn registry(namespace: v1::GetNamespaceResponse) -> v1::NamespaceRegistry {
     }
 }
 
-/// Host and port of `host:port`; the brackets of an IPv6 address are left out.
+/// Splits `host:port` into host and port, and strips the brackets from an IPv6 address.
 fn host_and_port(address: &str) -> (String, u32) {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);

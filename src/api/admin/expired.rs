@@ -23,12 +23,12 @@ use crate::error::Failure;
 use crate::routing::{Call, Destination, Owner, query_failure};
 
 /// Maximum number of vaults that one request scans concurrently, across all nodes.
-const VAULTS_AT_A_TIME: usize = 8;
+const CONCURRENT_VAULTS_MAX: usize = 8;
 /// Number of vaults read from the metadata per batch.
-const STEP: usize = 1024;
+const BATCH_VAULTS: usize = 1024;
 
 /// The error message when clock skew prevents expiry.
-const CLOCKS_DIFFER: &str =
+const CLOCK_SKEW_MESSAGE: &str =
     "the clock of the vault's leader is skewed relative to a majority of nodes";
 
 /// The set of vaults that a `ForceGc` request covers.
@@ -83,7 +83,7 @@ impl Api {
         owner: Owner,
     ) -> Result<v1::ForceGcResponse, Failure> {
         // If the request was forwarded, the response must reach the forwarding node in time.
-        let until = Instant::now() + in_time(call)?;
+        let until = Instant::now() + time_budget(call)?;
         let permit = tokio::time::timeout_at(until.into(), self.removals.acquire());
         let _permit = match permit.await {
             Ok(permit) => {
@@ -112,8 +112,8 @@ impl Api {
         namespace: Option<NamespaceId>,
         message: v1::ForceGcRequest,
     ) -> Result<Response<v1::ForceGcResponse>, Failure> {
-        let until = Instant::now() + in_time(call)?;
-        // These are this node's own requests, even if the original one was forwarded.
+        let until = Instant::now() + time_budget(call)?;
+        // The per-vault requests originate on this node, so they may be forwarded even if the client's request was.
         let own = Arc::new(call.as_internal());
         let requested =
             namespace.map_or(VaultRef::SYSTEM, |id| VaultRef { namespace: id, vault: VaultId(0) });
@@ -125,11 +125,11 @@ impl Api {
         let (mut tally, mut running, mut after) = (Tally::default(), JoinSet::new(), None);
         loop {
             let directory = &call.context.directory.copy;
-            let Some(step) = directory.vaults(after, namespace, STEP) else {
-                return forward_whole(call, message).await;
+            let Some(step) = directory.vaults(after, namespace, BATCH_VAULTS) else {
+                return forward_force_gc(call, message).await;
             };
             after = step.last().map(|last| last.vault);
-            let is_last = step.len() < STEP;
+            let is_last = step.len() < BATCH_VAULTS;
             let active = step.into_iter().filter(|entity| entity.state == VaultState::Active);
             for vault in
                 active.map(|entity| entity.vault).filter(|vault| *vault != VaultRef::SYSTEM)
@@ -138,7 +138,7 @@ impl Api {
                     tally.leave(vault, &Failure::Deadline);
                     continue;
                 }
-                if running.len() == VAULTS_AT_A_TIME {
+                if running.len() == CONCURRENT_VAULTS_MAX {
                     tally.take(running.join_next().await);
                 }
                 let (api, own) = (self.clone(), own.clone());
@@ -197,8 +197,8 @@ impl Tally {
     }
 }
 
-/// Forwards the whole request, because this node does not know all vaults.
-async fn forward_whole(
+/// Forwards the entire `ForceGc` request, because this node's metadata cache does not hold all vaults.
+async fn forward_force_gc(
     call: &Call,
     message: v1::ForceGcRequest,
 ) -> Result<Response<v1::ForceGcResponse>, Failure> {
@@ -224,7 +224,7 @@ fn scope(message: &v1::ForceGcRequest) -> Result<Scope, Failure> {
 }
 
 /// The time within which a request must finish, so that its response arrives before the deadline.
-fn in_time(call: &Call) -> Result<Duration, Failure> {
+fn time_budget(call: &Call) -> Result<Duration, Failure> {
     Ok(call.deadline.check()? * 9 / 10)
 }
 
@@ -241,7 +241,7 @@ fn has_ended(failure: &Failure) -> bool {
 fn kept_failure(call: &Call, owner: Owner, reason: StopReason) -> Failure {
     match reason {
         StopReason::Time => Failure::Deadline,
-        StopReason::Clocks => Failure::not_ready(CLOCKS_DIFFER),
+        StopReason::Clocks => Failure::not_ready(CLOCK_SKEW_MESSAGE),
         StopReason::Query(error) => query_failure(error),
         StopReason::Rejected(rejection) => {
             call.rejected(owner.shard, rejection).into_retryable("the removal is not confirmed")

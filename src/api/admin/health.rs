@@ -161,7 +161,7 @@ fn warnings(context: &NodeContext, leaderless: usize) -> Vec<String> {
 }
 
 impl Api {
-    /// The health of one vault as this node sees it.
+    /// Returns the health of a vault according to this node.
     async fn vault_health(&self, vault: VaultRef) -> Result<v1::HealthCheckResponse, Failure> {
         let context = self.slot.get()?;
         let shard = vaults::known_shard(context, vault)?;

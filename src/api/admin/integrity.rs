@@ -38,7 +38,7 @@ impl Api {
                     .map_err(|failure| {
                         failure.into_retryable("the response to the integrity check was lost")
                     }),
-                Destination::Local(_) => Err(no_state()),
+                Destination::Local(_) => Err(no_state_error()),
             };
         }
         let Ok(permit) = self.checks.clone().try_acquire_owned() else {
@@ -52,7 +52,7 @@ impl Api {
             let view = context.reader.view();
             // Check again after creating the view, so that it contains no rows that a snapshot is replacing.
             if !holds(&context, vault)? {
-                return Err(no_state());
+                return Err(no_state_error());
             }
             let report = integrity::check(&view, vault, is_full, &|| Instant::now() < until);
             report.map_err(check_failure)
@@ -64,7 +64,7 @@ impl Api {
     }
 }
 
-/// True if this node has a replica of the vault whose rows are a valid state of its shard.
+/// True if this node has a replica of the vault's shard and that replica's state is readable.
 fn holds(context: &Arc<NodeContext>, vault: VaultRef) -> Result<bool, Failure> {
     match context.reader.tip(vault) {
         Ok(row) if row.status.is_deleted() => Err(Failure::deleted(vault)),
@@ -74,7 +74,7 @@ fn holds(context: &Arc<NodeContext>, vault: VaultRef) -> Result<bool, Failure> {
     }
 }
 
-fn no_state() -> Failure {
+fn no_state_error() -> Failure {
     Failure::not_ready("the local replica of the vault has no state")
 }
 

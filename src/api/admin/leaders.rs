@@ -43,7 +43,7 @@ impl Leader {
         known.map_or_else(Leader::default, |(_, term, node)| Leader { term, node })
     }
 
-    /// True if a client that was sent `self` should be sent `next`.
+    /// True if `next` supersedes this leader, so that watchers must be sent an update.
     fn is_replaced_by(self, next: Leader) -> bool {
         next.term > self.term || (next.term == self.term && self.node.is_none() && next != self)
     }
@@ -185,7 +185,7 @@ impl Api {
             tokio::select! {
                 () = responses.closed() => return Ok(()),
                 () = &mut drained => return Err(Failure::Draining),
-                // The sender lives as long as the node.
+                // The channel's sender is never dropped while the node runs.
                 _ = changes.changed() => {}
                 () = tokio::time::sleep(contact.check_interval()) => {}
             }

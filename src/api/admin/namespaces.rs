@@ -23,7 +23,7 @@ use crate::error::Failure;
 use crate::routing::{Call, Owner, fitting_items};
 
 /// Number of metadata entities read per batch while listing namespaces.
-const STEP: usize = 1024;
+const BATCH_ENTITIES: usize = 1024;
 
 impl Api {
     pub(crate) async fn create_namespace(
@@ -106,8 +106,8 @@ pub(crate) fn namespaces_to_list(
     let directory = &context.directory.copy;
     let mut found = Vec::new();
     loop {
-        let step = directory.namespaces(Some(after), STEP);
-        let is_last = step.len() < STEP;
+        let step = directory.namespaces(Some(after), BATCH_ENTITIES);
+        let is_last = step.len() < BATCH_ENTITIES;
         after = step.last().map_or(after, |last| last.id);
         let shown = step
             .into_iter()

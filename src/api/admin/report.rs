@@ -143,7 +143,7 @@ impl Api {
     }
 }
 
-/// Every shard of the metadata with its voters.
+/// Returns the voters of every shard in the cluster metadata.
 fn placements(context: &NodeContext) -> Vec<v1::ShardPlacement> {
     let nodes = |shard: &ShardEntity, votes: fn(&ShardReplica) -> bool| {
         shard.replicas.iter().filter(|one| votes(one)).map(|one| one.node.0).collect()
@@ -282,7 +282,7 @@ async fn known_nodes(
     let (own, nodes) = (context.identity.node, context.directory.members());
     let others = nodes.iter().take(NODES_TRIED_MAX).filter(|node| node.id != own);
     let others = others.map(|node| (node.id, node.address.clone())).collect();
-    let Ok(reached) = reached.get(try_nodes(others)).await;
+    let Ok(reached) = reached.get(probe_nodes(others)).await;
     let is_reachable = |id: NodeId| id == own || reached.contains(&id);
     let reported = nodes.iter().map(|node| v1::KnownNode {
         node_id: node.id.0,
@@ -298,14 +298,14 @@ async fn known_nodes(
     reported.collect()
 }
 
-/// Time since the last sign of life from a node. Raft messages alone are none: nodes that share no active shard
-/// exchange no messages for any length of time, whereas every node reports to the voters of `_system`.
+/// Returns the time since the last message or status report from a node. Raft messages alone are not enough: nodes that
+/// share no active shard exchange none, whereas every node reports to the voters of `_system`.
 fn silence(context: &NodeContext, node: &NodeEntity) -> Duration {
     let since_message = context.peers.unresponsive_for(node.store_id);
     context.planner.report_age(node.id).map_or(since_message, |age| age.min(since_message))
 }
 
-async fn try_nodes(nodes: Vec<(NodeId, String)>) -> Result<ReachedNodes, Infallible> {
+async fn probe_nodes(nodes: Vec<(NodeId, String)>) -> Result<ReachedNodes, Infallible> {
     let mut tries = JoinSet::new();
     for (id, address) in nodes {
         tries.spawn(async move { can_connect(&address).await.then_some(id) });
@@ -335,7 +335,7 @@ mod tests {
             (reported.lag_entries, reported.is_active, reported.snapshot_index),
             (10, true, 80)
         );
-        // The last index is read a moment earlier and may be the smaller one.
+        // The leader's last index is sampled first and may be below the member's index; the lag must not underflow.
         assert_eq!(wire_member(&member, 80).lag_entries, 0);
     }
 

@@ -7,7 +7,7 @@ use ledger_router::Directory;
 use ledger_types::{NamespaceId, VaultId, VaultRef};
 
 /// Number of metadata entities read per batch while listing vaults.
-const STEP: usize = 1024;
+const BATCH_ENTITIES: usize = 1024;
 
 /// Filter that selects the vaults of a list.
 #[derive(Clone, Copy)]
@@ -48,7 +48,7 @@ pub(super) fn vault_page(
 ) -> Option<VaultPage> {
     let (mut page, mut rows_left) = (VaultPage::default(), rows_max);
     while rows_left > 0 {
-        let requested = STEP.min(rows_left);
+        let requested = BATCH_ENTITIES.min(rows_left);
         let step = directory.vaults(after, filter.namespace, requested)?;
         let is_last = step.len() < requested;
         rows_left -= step.len();

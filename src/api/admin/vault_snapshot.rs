@@ -50,7 +50,7 @@ impl Api {
         caught_up
             .await
             .map_err(|_| Failure::not_ready("the local replica is behind its leader"))??;
-        // Dropped with the request, which cancels the snapshot.
+        // Dropping the request drops this guard, which cancels the snapshot.
         let client = Arc::new(());
         let (context, waiting) = (call.context.clone(), Arc::downgrade(&client));
         let writing = tokio::task::spawn_blocking(move || {
@@ -74,12 +74,12 @@ impl Api {
 /// Waits until this replica has every block acknowledged before the request. Only the leader knows which these are.
 async fn catch_up(call: &Call, owner: Owner) -> Result<(), Failure> {
     let vault = owner.vault;
-    // This is this node's own request, even if the original one was forwarded.
+    // The read originates on this node, so it may be forwarded even if the client's request was.
     let own = call.as_internal();
     let probe = v1::ReadRequest {
         namespace_id: Some(vault.namespace.into()),
         vault_id: Some(vault.vault.into()),
-        // Any key: only the height matters.
+        // The key is arbitrary: only the height in the response is used.
         key: "height".to_owned(),
         consistency: v1::ReadConsistency::from(Consistency::Linearizable).into(),
     };

@@ -82,7 +82,7 @@ pub(crate) fn members(context: &NodeContext, shard: ShardId) -> Vec<v1::NodeId> 
 
 /// Creates a vault with a caller-chosen ID. Idempotent.
 pub(crate) async fn make_chosen(call: &Call, vault: VaultRef) -> Result<(), Failure> {
-    // This is this node's own request, even if the write was forwarded.
+    // The creation request originates on this node, so it may be forwarded even if the write was.
     let call = call.as_internal();
     let chosen = Some(vault.vault);
     let create =
@@ -228,7 +228,7 @@ async fn make_vault(
     Ok(v1::CreateVaultResponse { vault_id: Some(vault.vault.into()), genesis })
 }
 
-/// Forwards the request, because this node does not know all vaults.
+/// Forwards the list request, because this node's metadata cache does not hold all vaults.
 async fn list_elsewhere(
     call: &Call,
     message: v1::ListVaultsRequest,
@@ -288,7 +288,7 @@ fn wire_vault(
     }
 }
 
-/// The retention that the vault's shard applies. The metadata only has the one that it was created with.
+/// Returns the vault's current retention, which its shard stores. The metadata has only the initial retention.
 fn wire_retention(row: &VaultRow) -> v1::BlockRetentionPolicy {
     let mode = match row.retention_blocks {
         0 => v1::BlockRetentionMode::Full,
@@ -339,8 +339,8 @@ fn check_existing_retention(
     }
 }
 
-/// Checks the requested number of replicas: it must be 0, the cluster's setting, or what its shards have. Reads the
-/// rows of the leader of `_system`.
+/// Validates the requested replication factor: it must be 0, the cluster's setting, or the voter count of the data
+/// shards. Runs on the leader of `_system`.
 fn check_replication_factor(context: &NodeContext, wanted: u32) -> Result<(), Failure> {
     let entity = context.reader.entity(VaultRef::SYSTEM, REPLICATION_FACTOR_KEY);
     let entity = entity.map_err(query_failure)?;

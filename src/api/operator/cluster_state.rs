@@ -70,7 +70,7 @@ pub(super) fn wire_node(
     }
 }
 
-/// Converts a wait. `now` is on the planner's clock.
+/// Converts a controller's wait to its wire message. `now` is on the planner's clock.
 pub(super) fn wire_wait(
     nodes: &[Arc<NodeEntity>],
     now: Duration,
@@ -175,7 +175,7 @@ pub(super) async fn snapshot(call: &Call) -> Result<Arc<ClusterSnapshot>, Failur
     snapshot.ok_or_else(behind)
 }
 
-/// Errors until all nodes have reported, because the others would be treated as lost.
+/// Errors until all nodes have sent a status report, because the planner would treat missing nodes as lost.
 fn check_settled(snapshot: &ClusterSnapshot) -> Result<(), Failure> {
     match snapshot.is_settled() {
         true => Ok(()),

@@ -75,7 +75,7 @@ impl Api {
         path: &LogPath,
     ) -> Result<Vec<u8>, LogFileError> {
         let vault = path.vault;
-        held_row(context, &context.reader.view(), path)?;
+        local_vault_row(context, &context.reader.view(), path)?;
         let mut request = Request::new(v1::GetCheckpointRequest {
             namespace_id: Some(vault.namespace.into()),
             vault_id: Some(vault.vault.into()),
@@ -100,7 +100,7 @@ async fn wait_for_entries(
     path: &LogPath,
     size: u64,
 ) -> Result<(), LogFileError> {
-    let held = || held_row(context, &context.reader.view(), path);
+    let held = || local_vault_row(context, &context.reader.view(), path);
     let reached = context.blocks.wait_until(path.vault, || Ok(held()?.log_size >= size));
     let behind = || Failure::not_ready("the local replica is behind the latest checkpoint");
     tokio::time::timeout(COVERED_WAIT_MAX, reached).await.map_err(|_| behind())?
@@ -117,7 +117,7 @@ where
 {
     let reading = tokio::task::spawn_blocking(move || {
         let view = context.reader.view();
-        let row = held_row(&context, &view, &path)?;
+        let row = local_vault_row(&context, &view, &path)?;
         read(&view).map_err(|error| match error {
             QueryError::UnknownVault => LogFileError::NotHere(path.vault),
             QueryError::HeightUnavailable { .. } => LogFileError::BeyondLog { size: row.log_size },
@@ -129,7 +129,7 @@ where
 }
 
 /// The row of the path's vault, if its shard has a readable replica here and its log has the path's epoch.
-fn held_row(
+fn local_vault_row(
     context: &NodeContext,
     view: &dyn StateView,
     path: &LogPath,
@@ -194,7 +194,7 @@ impl Api {
         Ok(SavedProof::new(voters, subject).encode())
     }
 
-    /// Returns the verified reads of `_system` that prove the voters of a vault's shard.
+    /// Returns the verified reads of `_system` that prove the voter set of a vault's shard.
     async fn prove_voters(
         &self,
         bundle: &TrustBundle,

@@ -17,7 +17,7 @@ const KEYS_PER_PROOF_MAX: usize = 256;
 /// Number of queues above which idle ones are dropped.
 const QUEUES_MAX: usize = 4096;
 
-/// A block with proofs of some keys, and the signed checkpoint of exactly the log in which it is proved.
+/// A block, proofs of the requested keys at that block, and the signed checkpoint that they verify against.
 pub(crate) struct ProvedState {
     /// The block and its position in the log.
     pub(crate) tip: Arc<StateProof>,

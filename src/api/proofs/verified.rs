@@ -137,8 +137,8 @@ impl Api {
         call.serve(method::VERIFIED_GET, vault, message, local).await
     }
 
-    /// Proves the keys at the tip under a signed checkpoint of exactly that tip: a recent one if it matches, else one
-    /// that is signed for all waiting requests.
+    /// Proves the keys at the vault's tip. Reuses a cached checkpoint if it is for that tip; otherwise signs one new
+    /// checkpoint for all waiting requests.
     async fn verified_locally(
         &self,
         call: &Call,
@@ -194,8 +194,8 @@ impl Api {
         package(ProvedState { tip: Arc::new(state), keys, signed }, growth)
     }
 
-    /// Waits for the lock of this vault's queue, then proves and signs for all requests that wait by then, unless
-    /// another request has already served this one.
+    /// Takes the lock of the vault's queue, then proves and signs for all queued requests. Returns early if another
+    /// request's batch has already served this one.
     async fn prove_queued(
         &self,
         call: &Call,
@@ -329,7 +329,7 @@ async fn prove_under_new(
     Ok(ProvedState { tip: Arc::new(tip), keys, signed })
 }
 
-/// Proves the keys in the newest state after a read barrier, and has that state signed.
+/// Proves the keys at the vault's tip after a read barrier, and obtains a signed checkpoint for that tip.
 async fn prove_and_sign(
     call: &Call,
     owner: Owner,

@@ -52,7 +52,8 @@ impl VerifiedListQuery {
         covering_size(self.at_height.unwrap_or(self.min_height), self.known_size)
     }
 
-    /// Half of a page is for keys and records, half for values. The page ends when either is full.
+    /// Builds the request for one page. Half of `page_bytes` is for keys and records, and half for values; the page
+    /// ends when either limit is reached.
     fn request<'a>(&'a self, kept: Option<&'a [u8]>, page_bytes: usize) -> ListRequest<'a> {
         let value_bytes = page_bytes / 2;
         let limits = ListLimits { items: self.items_max, leaf_bytes: value_bytes };
@@ -140,7 +141,7 @@ impl Api {
         list: &ListProof,
     ) -> String {
         let Some(last) = list.continuation_key(&requested.prefix) else { return String::new() };
-        // The client decides what has expired.
+        // Expired entities are included; the client filters them.
         let cursor = PageCursor { height, time_seconds: 0, after: last.to_vec() };
         self.tokens(&call.context).seal(&requested.query(), &cursor)
     }
@@ -170,7 +171,8 @@ fn prove_first(
     proved.map_err(query_failure)?.ok_or(nothing_kept)
 }
 
-/// A page with the values of its new leaves; those of relationships are empty.
+/// Builds a page from a list proof and its values. Later pages omit the first value, which the previous page returned.
+/// Relationships have empty values.
 fn page(proof: ListProof, values: Vec<Option<Vec<u8>>>, is_later: bool) -> ListPage {
     let values = values.into_iter().skip(usize::from(is_later));
     ListPage { proof, values: values.map(Option::unwrap_or_default).collect() }

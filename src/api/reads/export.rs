@@ -174,7 +174,7 @@ impl Export {
                 stage if stage >= Stage::Draining => Err(Failure::Draining),
                 _ => self.next(),
             };
-            let rest = self.pay(began);
+            let rest = self.throttle(began);
             let is_last = match &chunk {
                 Ok(chunk) => chunk.cursor.is_empty(),
                 Err(_) => true,
@@ -192,7 +192,7 @@ impl Export {
 
     /// Throttles the export to its namespace's rate limit instead of rejecting it. Returns the delay before the next
     /// chunk.
-    fn pay(&self, began: Instant) -> Duration {
+    fn throttle(&self, began: Instant) -> Duration {
         let (admission, now) = (&self.call.context.admission, Instant::now());
         admission.charge_time(self.wanted.vault.namespace, now - began, now)
     }

@@ -36,7 +36,7 @@ impl HistoricalReadQuery {
     ) -> Result<HistoricalReadQuery, Failure> {
         let key = reads::key(key)?;
         if let (Some(after), Some(height)) = (headers_after, at_height) {
-            check_run(after, height)?;
+            check_header_range(after, height)?;
         }
         Ok(HistoricalReadQuery { vault, key, at_height, headers_after })
     }
@@ -63,7 +63,7 @@ impl HistoricalReadQuery {
     }
 
     fn chain(&self, call: &Call, after: u64, last: u64) -> Result<v1::ChainProof, Failure> {
-        check_run(after, last)?;
+        check_header_range(after, last)?;
         let headers = (after..last).map(|before| header_at(call, self.vault, before + 1));
         Ok(v1::ChainProof { headers: headers.collect::<Result<_, _>>()? })
     }
@@ -85,7 +85,7 @@ fn headers_after(
 }
 
 /// Checks that the range of headers after one height up to another is valid and not too long.
-fn check_run(after: u64, last: u64) -> Result<(), Failure> {
+fn check_header_range(after: u64, last: u64) -> Result<(), Failure> {
     let field = "trusted_height";
     let count = last.checked_sub(after).ok_or_else(|| {
         Failure::field(
@@ -161,11 +161,11 @@ mod tests {
     fn header_range_is_bounded_and_ends_at_read_height() {
         let max = CHAIN_HEADERS_MAX as u64;
         for (after, last) in [(0, 0), (4, 4), (0, max), (5, max + 5)] {
-            assert!(check_run(after, last).is_ok(), "{after} {last}");
+            assert!(check_header_range(after, last).is_ok(), "{after} {last}");
         }
-        let above = check_run(5, 4).unwrap_err();
+        let above = check_header_range(5, 4).unwrap_err();
         assert!(matches!(above, Failure::Field { field, .. } if field == "trusted_height"));
-        let long = check_run(4, max + 5).unwrap_err();
+        let long = check_header_range(4, max + 5).unwrap_err();
         assert!(
             matches!(&long, Failure::Limit { limit: "chain_headers_max", actual, max: bound, .. }
                 if (*actual, *bound) == (max + 1, max)),

@@ -21,7 +21,7 @@ use crate::api::service::Api;
 use crate::error::Failure;
 use crate::routing::{Call, Freshness, ReadTarget, query_failure};
 
-/// The parameters of a list, apart from its own filter.
+/// The parameters that all list methods share. Filters are specific to each method.
 pub(crate) struct ListQuery {
     pub(crate) vault: VaultRef,
     /// The requested height; `None` for the newest.
@@ -58,7 +58,7 @@ impl ListQuery {
 }
 
 impl Api {
-    /// Decodes a token of this query; `None` if there is none.
+    /// Decodes and validates the page token of this query; `None` if the request has no token.
     pub(crate) fn cursor(
         &self,
         call: &Call,
@@ -71,7 +71,7 @@ impl Api {
         self.tokens(&call.context).open(query, token).map(Some)
     }
 
-    /// The token that continues the list after the page; empty after the last one.
+    /// Returns the token for the next page; empty after the last page.
     pub(crate) fn token<T>(
         &self,
         call: &Call,
@@ -172,7 +172,7 @@ impl Api {
             let wanted = ResourceQuery { vault, resource_type, at_height: requested.height() };
             let limits = requested.limits(call.page_bytes());
             let read = || call.context.reader.resources(wanted, limits);
-            // One seek per resource takes longer than reading as many rows.
+            // This query seeks once per resource, which is slower than a sequential scan.
             let page = blocking(usize::MAX, read).map_err(query_failure)?;
             let next_page_token = self.token(&call, &query, &page, 0);
             let (resources, block_height) = (page.items, page.height);

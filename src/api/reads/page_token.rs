@@ -105,7 +105,7 @@ impl PageTokens {
         self.open_bytes(query, &bytes)
     }
 
-    /// The token as bytes, for the methods whose token field has that type.
+    /// Like `seal`, but returns raw bytes, for methods whose page token is a `bytes` field.
     pub(crate) fn seal_bytes(&self, query: &Query, cursor: &PageCursor) -> Vec<u8> {
         let mut token = Vec::with_capacity(HEADER_LEN + cursor.after.len() + AUTHENTICATOR_LEN);
         token.push(VERSION);

@@ -19,7 +19,7 @@ use crate::routing::{Call, ReadTarget, query_failure};
 /// Pages of up to this many items are read on the serving thread itself.
 const ITEMS_INLINE_MAX: usize = 256;
 
-/// The time for expiry checks in Unix nanoseconds: that of a majority of clocks, if there is one.
+/// Returns the time for expiry checks in Unix nanoseconds, preferring the time on which a majority of clocks agrees.
 pub(crate) fn expiry_time_ns(call: &Call) -> u64 {
     call.context.shards.now().wall_ns
 }

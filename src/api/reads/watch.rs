@@ -156,7 +156,7 @@ impl Api {
         responses: &ResponseSender<T::Response>,
     ) -> Result<(), Failure> {
         let (mut next, mut reported) = (from_height, Instant::now());
-        // Subscribed before the tip is read, so that no block is missed.
+        // Subscribe before reading the tip, so that no block is missed.
         let mut tips = call.context.blocks.subscribe(owner.vault, 0);
         let mut drained = pin!(self.slot.drained());
         let mut contact = VaultContact::new(&call.context.shards, owner.shard);
@@ -231,7 +231,7 @@ pub(crate) async fn open_watch<Q: BoundedMessage + Clone, A: BoundedMessage>(
                     responses.map(|responses| WatchSource::Remote(Box::new(responses)))
                 }
                 ReadDestination::Local(owner, _) => {
-                    // Leaves time to try another replica, or to send the reason.
+                    // Leave time to try another replica, or to return the error before the deadline.
                     let time_max = CONTACT_WAIT_MAX.min(call.deadline.check()? / 2);
                     let mut contact = VaultContact::new(&call.context.shards, owner.shard);
                     let row = contact.wait_fresh(time_max, || watched_row(call, owner)).await;
@@ -280,7 +280,7 @@ where
 {
     let (responses, told) = response_channel(QUEUED_MAX, extensions);
     let call = call.until(Deadline::within(Duration::from_secs(60)));
-    // Kept outside the response queue, which may be full when the stream has to end.
+    // The final error bypasses the response queue, which may be full when the stream has to end.
     let end = Arc::new(Mutex::new(None));
     let ended = end.clone();
     let metrics = call.context.metrics.clone();
@@ -301,12 +301,12 @@ pub(crate) async fn in_time(
     waiting: impl Future<Output = bool>,
     next: u64,
 ) -> Result<bool, Failure> {
-    let waited = timeout(slow_time(), waiting).await;
+    let waited = timeout(slow_client_timeout(), waiting).await;
     waited.map_err(|_| Failure::SlowWatcher { resume_height: next })
 }
 
-/// How long a full queue may stay full. Tests use a shorter time.
-fn slow_time() -> Duration {
+/// Timeout for a client whose response queue stays full. Tests use a shorter one.
+fn slow_client_timeout() -> Duration {
     #[cfg(feature = "failpoints")]
     fail::fail_point!("watch::slow_time_ms", |time| {
         let time = time.and_then(|time| time.parse().ok()).expect("a time in milliseconds");

@@ -162,7 +162,7 @@ impl Import {
             let (rests, has_capacity) = (!rest.is_zero(), self.has_capacity());
             let pause = if rests { rest.min(POLL_INTERVAL) } else { POLL_INTERVAL };
             if rests || !self.in_flight.is_empty() {
-                // The client need not send anything in the meantime.
+                // Reset the idle timer while the import is throttled or chunks are in flight.
                 received = Instant::now();
             } else if received.elapsed() >= idle_time() {
                 self.call.context.metrics.idle_streams.inc();
@@ -186,7 +186,7 @@ impl Import {
                     self.throttle_after(operations);
                 }
                 Ok(None) => return Ok(()),
-                // If the error is not this node's own, the client has disconnected. Finish what it sent before.
+                // A transport error that this node did not cause is a client disconnect; finish the received chunks.
                 Err(status) => return of_transport(&status).map_or(Ok(()), Err),
             }
         }
@@ -270,7 +270,7 @@ impl Import {
             CommandResult::Write(WriteResult::Committed(committed)) => {
                 self.height = committed.height;
             }
-            // Another stream of the same import was faster.
+            // Another stream of the same import has already applied this chunk.
             CommandResult::Write(WriteResult::SequenceDuplicate { .. }) => {}
             CommandResult::Write(WriteResult::ContractMixed { last, .. }) => {
                 return Err(Failure::ContractMixed { contract: "idempotency_key", last });
@@ -278,7 +278,7 @@ impl Import {
             CommandResult::Write(WriteResult::SequenceExhausted) => {
                 return Err(sequence_exhausted());
             }
-            // The previous chunk was not applied and reports why.
+            // The previous chunk was not applied; its own outcome carries the error.
             CommandResult::Write(WriteResult::SequenceGap { .. }) => {
                 return Err(Failure::OutcomeUnknown);
             }

@@ -214,7 +214,7 @@ pub(super) fn sequence_exhausted() -> Failure {
     )
 }
 
-/// The error for a write that had no effect of its own. Must not be called for one that committed.
+/// Returns the error for a write that was not applied. Must not be called for a committed write.
 fn error_of(result: WriteResult) -> v1::WriteError {
     let mut error = v1::WriteError::default();
     let (code, message) = match result {

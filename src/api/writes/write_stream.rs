@@ -165,13 +165,13 @@ impl WriteStream {
         self.in_flight
             .insert(ticket, InFlightWrite { correlation_id, bytes, began, deadline, stage });
         match input {
-            Ok(input) => self.in_order(ticket, input),
+            Ok(input) => self.start_in_order(ticket, input),
             Err(failure) => self.respond(ticket, Err(failure)),
         }
     }
 
     /// Starts a write, unless it has a sequence number and must queue behind forwarded writes to its vault.
-    fn in_order(&mut self, ticket: u64, input: WriteInput) {
+    fn start_in_order(&mut self, ticket: u64, input: WriteInput) {
         if matches!(input.dedup, Dedup::Sequence(_))
             && let Some(queue) = self.queues.get_mut(&input.vault)
         {
@@ -181,7 +181,7 @@ impl WriteStream {
         self.begin(ticket, input);
     }
 
-    /// Proposes a write if that is possible without waiting, else lets a task wait or forward it.
+    /// Proposes a write directly if that cannot block. Otherwise spawns a task that waits or forwards the write.
     fn begin(&mut self, ticket: u64, input: WriteInput) {
         let Some(waiting) = self.in_flight.get_mut(&ticket) else { return };
         let owner = self.call.local_owner(input.vault);
@@ -284,12 +284,12 @@ impl WriteStream {
             .collect();
         late.sort_unstable();
         for ticket in late {
-            self.give_up(ticket);
+            self.fail_expired(ticket);
         }
     }
 
     /// Fails a write whose deadline has expired. If it was proposed or forwarded, it may still be applied.
-    fn give_up(&mut self, ticket: u64) {
+    fn fail_expired(&mut self, ticket: u64) {
         match self.in_flight.get(&ticket).map(|one| &one.stage) {
             Some(WriteStage::Queued) => self.respond(ticket, Err(Failure::Deadline)),
             Some(WriteStage::Forwarded { .. }) => {

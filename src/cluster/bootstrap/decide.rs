@@ -83,12 +83,12 @@ pub enum WaitReason {
         /// Number of nodes that responded, including this one.
         present: usize,
     },
-    /// Unresponsive listed nodes might have lower names, or the view is not stable yet.
+    /// Bootstrap waits because an unresponsive peer might be the proposer, or the set of peers is not stable yet.
     OtherNodes {
         /// Number of listed addresses that did not respond.
         unanswered: usize,
     },
-    /// The initial member with the lowest name has to act.
+    /// Bootstrap waits for the proposer, which is the initial member with the lowest name.
     Proposer { name: String },
     /// This node is not an initial member, and joins once the cluster exists.
     Cluster,

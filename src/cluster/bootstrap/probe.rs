@@ -313,8 +313,8 @@ pub(crate) struct Handshakes {
 }
 
 impl Handshakes {
-    /// True if the node may start to serve. Peers may briefly remain connected to its previous process. A minority that
-    /// keeps claiming this, or that rejects the node permanently, is corrupt or dishonest and is ignored.
+    /// True if the node may start to serve: no peer rejects it, or a quorum accepts it. A minority's `StillAlive`
+    /// rejection is ignored only after a timeout, because peers may still be connected to the node's previous process.
     pub(crate) fn may_serve(&self, waited: Duration) -> bool {
         match &self.rejection {
             None => true,

@@ -19,7 +19,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of leader hints that a join request follows before it starts over.
 const JOIN_HOPS_MAX: usize = 4;
 /// Interval between attempts to register a new address.
-const REPORT_AGAIN: Duration = Duration::from_millis(500);
+const REGISTER_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Sends join requests to members of the cluster, following leader hints. Errors are permanent rejections.
 pub(crate) async fn query_members(
@@ -115,7 +115,7 @@ pub async fn keep_registered(state: Arc<PeerState>, settings: BootstrapSettings)
                 tracing::info!(address, "registered this node's address in the metadata");
                 return;
             }
-            Ok(false) => tokio::time::sleep(REPORT_AGAIN).await,
+            Ok(false) => tokio::time::sleep(REGISTER_RETRY_INTERVAL).await,
             // A failed write of the membership state already stops the node.
             Err(_) => return,
         }

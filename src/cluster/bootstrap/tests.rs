@@ -81,7 +81,7 @@ async fn bootstrap_of_three_nodes_assigns_ids_by_name() {
         assert_eq!(outcome.genesis, genesis);
         assert_eq!(outcome.bootstrapping.as_ref(), Some(&genesis));
     }
-    // A restart needs only the rows: no other node is running, and none is listed.
+    // A restart needs only the persisted membership: no peer is running or configured.
     let restarted = PeerState::open(nodes[1].rows.clone(), nodes[1].state.local().clone());
     let restarted = restarted.expect("opens");
     let alone = establish(&restarted, &settings(&[])).await.expect("remembers");
@@ -197,7 +197,7 @@ async fn restart_rejects_changed_node_name() {
 }
 
 /// Restarts a member on these rows, as if its store had been opened `boots` times.
-async fn start_again(
+async fn restart_member(
     of: &TestNode,
     rows: &Arc<MemoryRows>,
     boots: u64,
@@ -219,12 +219,12 @@ fn stopped_by(outcome: Result<NodeMembership, BootstrapError>) -> StateError {
 async fn restart_rejects_removed_store() {
     let (first, second) = pair().await;
     let peers = [second.address.clone()];
-    start_again(&first, &first.rows, 2, &peers).await.expect("a member");
+    restart_member(&first, &first.rows, 2, &peers).await.expect("a member");
     second.resolver.set(NodeId(1), &first.address, Membership::Removed(first.state.local().store));
-    let error = stopped_by(start_again(&first, &first.rows, 3, &peers).await);
+    let error = stopped_by(restart_member(&first, &first.rows, 3, &peers).await);
     assert!(matches!(error, StateError::Removed { .. }), "{error:?}");
     // The rejection is now persisted, so no peer is needed.
-    let error = stopped_by(start_again(&first, &first.rows, 4, &[]).await);
+    let error = stopped_by(restart_member(&first, &first.rows, 4, &[]).await);
     assert!(matches!(error, StateError::Removed { .. }), "{error:?}");
 }
 
@@ -234,14 +234,14 @@ async fn restart_always_rejects_stale_copy_of_data_directory() {
     let peers = [second.address.clone()];
     let copy = first.rows.copy();
     for boots in 2..=4 {
-        start_again(&first, &first.rows, boots, &peers).await.expect("the original goes on");
+        restart_member(&first, &first.rows, boots, &peers).await.expect("the original goes on");
     }
-    let error = stopped_by(start_again(&first, &copy, 2, &peers).await);
+    let error = stopped_by(restart_member(&first, &copy, 2, &peers).await);
     assert!(matches!(error, StateError::RolledBack { .. }), "{error:?}");
     // The copy's boot counter would eventually exceed the original's.
-    let error = stopped_by(start_again(&first, &copy, 9, &peers).await);
+    let error = stopped_by(restart_member(&first, &copy, 9, &peers).await);
     assert!(matches!(error, StateError::RolledBack { .. }), "{error:?}");
-    start_again(&first, &first.rows, 5, &peers).await.expect("the original is not disturbed");
+    restart_member(&first, &first.rows, 5, &peers).await.expect("the original is not disturbed");
 }
 
 #[tokio::test]
@@ -250,7 +250,7 @@ async fn restart_falls_back_to_stored_addresses() {
     let addresses = vec![(NodeId(2), second.address.clone())];
     first.state.remember_addresses(&addresses).expect("writes");
     second.resolver.set(NodeId(1), &first.address, Membership::Removed(first.state.local().store));
-    let error = stopped_by(start_again(&first, &first.rows, 2, &[]).await);
+    let error = stopped_by(restart_member(&first, &first.rows, 2, &[]).await);
     assert!(matches!(error, StateError::Removed { .. }), "{error:?}");
 }
 

@@ -74,7 +74,7 @@ impl MetadataCache {
         self.copy.trust_bundle().map_or(0, |bundle| bundle.system_log_epoch)
     }
 
-    /// The request for all changes after the cache's revision.
+    /// Builds the request for all metadata changes after the cache's revision.
     pub(super) fn known(&self) -> DirectoryRequest {
         DirectoryRequest { from_revision: self.copy.revision(), log_epoch: self.log_epoch() }
     }

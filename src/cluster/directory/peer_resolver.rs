@@ -11,8 +11,8 @@ use ledger_types::NodeId;
 use super::MetadataCache;
 use crate::membership::{GenesisResolver, Membership, PeerRegistry, PeerResolver};
 
-/// Node addresses, keys and membership: from the cluster metadata, or from the genesis for nodes that are not in there.
-/// Adds what was learned since: new addresses of members, and nodes that so far only other members know.
+/// Resolves node addresses, keys and membership from the cluster metadata, with the genesis as a fallback. Also uses
+/// the peer registry, which has newer addresses and nodes that are not in the cache yet.
 pub struct MetadataResolver {
     cache: Arc<MetadataCache>,
     initial_members: GenesisResolver,
@@ -38,7 +38,7 @@ impl MetadataResolver {
 
 impl PeerResolver for MetadataResolver {
     fn address(&self, node: NodeId) -> Option<String> {
-        // The genesis counts only until the metadata has the node, perhaps as removed.
+        // The genesis is only a fallback: an entry in the metadata takes precedence, even for a removed node.
         let known = match self.entity(node) {
             Some(entity) if entity.state == NodeState::Removed => return None,
             Some(entity) => Some(entity.address.clone()),

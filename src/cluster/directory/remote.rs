@@ -43,20 +43,20 @@ const REVISION_BYTES_MAX: usize = 1 << 30;
 /// A problem with the cache that a comparison with other peers revealed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Finding {
-    /// The peer at this address has had a later revision for a while.
+    /// The peer at this address has had a later revision for a while, so the followed peer is withholding updates.
     Withheld(String),
     /// Other peers do not have the cache's revision, so it was forged.
-    MadeUp,
+    Forged,
 }
 
-/// Revisions at the beginning and at the end of a comparison.
+/// The metadata revisions at the start and at the end of a comparison with peers.
 type Revisions = (u64, u64);
 
 /// Compares the cache's revisions with those of other peers.
 fn compare(copy: Revisions, others: &[(String, Revisions)]) -> Option<Finding> {
     let lagging = others.iter().filter(|(_, (_, last))| *last < copy.0).count();
     if lagging >= LAGGING_MIN {
-        return Some(Finding::MadeUp);
+        return Some(Finding::Forged);
     }
     let newer = others.iter().find(|(_, (first, _))| *first > copy.1);
     newer.map(|(address, _)| Finding::Withheld(address.clone()))
@@ -80,7 +80,7 @@ pub(super) async fn follow_remote(
         // Peers may have changed addresses while this node was down, and accept only tokens for their new ones.
         let reported = registry.new_addresses();
         addresses.extend(&reported);
-        // A distrusted peer is better than none.
+        // Fall back to distrusted peers if no other peer is available.
         let is_trusted = |address: &&String| !distrusted.contains(*address);
         if addresses.iter().any(is_trusted) {
             addresses.retain(is_trusted);
@@ -107,11 +107,11 @@ pub(super) async fn follow_remote(
                 }
                 None
             }
-            finding = doubt(&cache, &first_addresses, &distrusted) => Some(finding),
+            finding = audit_cache(&cache, &first_addresses, &distrusted) => Some(finding),
         };
         match finding {
             Some(Finding::Withheld(other)) => next = Some(other),
-            Some(Finding::MadeUp) => {
+            Some(Finding::Forged) => {
                 let revision = cache.revision();
                 warn!(
                     revision,
@@ -128,7 +128,7 @@ pub(super) async fn follow_remote(
 }
 
 /// Compares the cache with other peers periodically, and returns once they reveal a problem.
-async fn doubt(
+async fn audit_cache(
     cache: &MetadataCache,
     first_addresses: &[String],
     distrusted: &BTreeSet<String>,
@@ -431,7 +431,7 @@ mod tests {
         };
         let made_up = (u64::MAX, u64::MAX);
         let liar = ("liar", made_up);
-        assert_eq!(compared(made_up, &[liar, ("a", (7, 9)), ("b", (8, 9))]), Some(Finding::MadeUp));
+        assert_eq!(compared(made_up, &[liar, ("a", (7, 9)), ("b", (8, 9))]), Some(Finding::Forged));
         assert_eq!(compared(made_up, &[liar, ("a", (7, 9))]), None, "one may be cut off");
         assert_eq!(compared((8, 8), &[("a", (7, 8)), ("b", (7, 9))]), None, "they caught up");
         assert_eq!(compared((5, 9), &[("a", (7, 9)), ("b", (9, 9))]), None, "the copy caught up");

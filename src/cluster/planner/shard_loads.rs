@@ -36,7 +36,7 @@ pub(super) struct ShardLoads {
 #[derive(Default)]
 struct ShardSamples {
     bytes: u64,
-    /// The applied index when `bytes` was measured.
+    /// The applied index at which `bytes` was measured.
     measured_at: Option<u64>,
     writes: MeanRate,
     reads: MeanRate,

@@ -36,7 +36,8 @@ impl Survey {
         Ok(state)
     }
 
-    /// Returns a client for the current members. A client that knew former members would wait for them to time out.
+    /// Returns a client for the current members. A client with outdated members would wait for removed nodes to time
+    /// out.
     fn client(&self, api: &Api) -> Result<Client, ClientError> {
         let addresses = api.member_addresses();
         let mut client = self.client.lock();

@@ -14,7 +14,7 @@ use crate::listener::connections::{Caller, Side, lone_caller};
 const SOON: Duration = Duration::from_millis(50);
 
 /// A body that sends its chunks and then stalls without ending.
-fn stuck(fragments: Vec<Vec<u8>>) -> Body {
+fn stalled_body(fragments: Vec<Vec<u8>>) -> Body {
     let fragments = tokio_stream::iter(fragments).map(Ok::<_, Infallible>);
     Body::new(axum::body::Body::from_stream(fragments.chain(tokio_stream::pending())))
 }
@@ -25,7 +25,7 @@ fn request(
     arrival: Arrival,
 ) -> (RequestBody, RequestPermit) {
     let permit = caller.begin(Side::Client).unwrap();
-    (RequestBody::new(stuck(fragments.to_vec()), &permit, arrival), permit)
+    (RequestBody::new(stalled_body(fragments.to_vec()), &permit, arrival), permit)
 }
 
 async fn next<B>(body: &mut B) -> Option<Result<Frame<Bytes>, Status>>
@@ -43,7 +43,7 @@ fn message(len: usize) -> Vec<u8> {
     bytes
 }
 
-fn why(status: &Status) -> (Code, String) {
+fn rejection_reason(status: &Status) -> (Code, String) {
     (status.code(), status.get_details_error_info().unwrap().reason)
 }
 
@@ -75,7 +75,7 @@ async fn stalled_message_times_out_and_releases_memory() {
     assert_eq!(held(), 1 << 19);
     let begun = std::time::Instant::now();
     let status = next(&mut body).await.unwrap().unwrap_err();
-    assert_eq!(why(&status), (Code::DeadlineExceeded, "DEADLINE_EXCEEDED".to_owned()));
+    assert_eq!(rejection_reason(&status), (Code::DeadlineExceeded, "DEADLINE_EXCEEDED".to_owned()));
     assert!(begun.elapsed() >= SOON / 2);
     drop((body, permit));
     assert_eq!(held(), 0);
@@ -106,7 +106,7 @@ async fn stream_with_idle_timeout_ends_when_idle() {
     let (mut body, _place) = request(&caller, &[message(100)], arrival);
     next(&mut body).await.unwrap().unwrap();
     let status = next(&mut body).await.unwrap().unwrap_err();
-    assert_eq!(why(&status), (Code::ResourceExhausted, "IDLE_STREAM".to_owned()));
+    assert_eq!(rejection_reason(&status), (Code::ResourceExhausted, "IDLE_STREAM".to_owned()));
 }
 
 #[tokio::test]
@@ -127,13 +127,13 @@ async fn corrupt_message_between_nodes_is_rejected() {
     };
     for step in [1, 100, 1000] {
         assert_eq!(read(&whole, step).await.unwrap(), whole.len());
-        // The compression flag, the length from its highest to its lowest byte, the message and the checksum.
+        // Corrupt the compression flag, each byte of the length, the payload and the checksum in turn.
         for permit in [0, 1, 2, 3, 4, 5, 200, whole.len() - 1] {
             for bit in [1, 0x80] {
                 let mut changed = whole.clone();
                 changed[permit] ^= bit;
                 let status = read(&changed, step).await.unwrap_err();
-                assert_eq!(why(&status), (Code::Unavailable, "MESSAGE_DAMAGED".to_owned()));
+                assert_eq!(rejection_reason(&status), (Code::Unavailable, "MESSAGE_DAMAGED".to_owned()));
             }
         }
     }
@@ -152,7 +152,7 @@ async fn request_body_over_memory_limit_is_rejected_with_reason() {
             Err(status) => break status,
         }
     };
-    assert_eq!(why(&status), (Code::ResourceExhausted, "OVERLOADED".to_owned()));
+    assert_eq!(rejection_reason(&status), (Code::ResourceExhausted, "OVERLOADED".to_owned()));
     assert!(status.get_details_retry_info().is_some());
     let facts = status.get_details_error_info().unwrap().metadata;
     assert_eq!(
@@ -166,7 +166,7 @@ async fn response_is_charged_until_sent_and_rejected_only_if_large() {
     let (caller, held) = lone_caller(4 << 20);
     let response = |len: usize| {
         let permit = caller.begin(Side::Client).unwrap();
-        MeteredResponseBody::new(stuck(vec![vec![1; len]]), permit)
+        MeteredResponseBody::new(stalled_body(vec![vec![1; len]]), permit)
     };
     let mut large = response(1 << 20);
     let unread = next(&mut large).await.unwrap().unwrap();
@@ -175,7 +175,7 @@ async fn response_is_charged_until_sent_and_rejected_only_if_large() {
     let mut second = response(2 << 20);
     let trailers = next(&mut second).await.unwrap().unwrap().into_trailers().unwrap();
     let status = Status::from_header_map(&trailers).unwrap();
-    assert_eq!(why(&status), (Code::ResourceExhausted, "OVERLOADED".to_owned()));
+    assert_eq!(rejection_reason(&status), (Code::ResourceExhausted, "OVERLOADED".to_owned()));
     assert!(second.is_end_stream() && next(&mut second).await.is_none());
     drop(second);
     // Responses to writes are always sent.
@@ -184,7 +184,7 @@ async fn response_is_charged_until_sent_and_rejected_only_if_large() {
         let permit = caller.begin(Side::Client);
         let Some(permit) = permit else { break };
         let mut body =
-            MeteredResponseBody::new(stuck(vec![vec![1; UNMETERED_RESPONSE_BYTES]]), permit);
+            MeteredResponseBody::new(stalled_body(vec![vec![1; UNMETERED_RESPONSE_BYTES]]), permit);
         more.push(next(&mut body).await.unwrap().unwrap().into_data().unwrap());
     }
     assert!(more.iter().all(|data| data.len() == UNMETERED_RESPONSE_BYTES));

@@ -165,13 +165,13 @@ impl HeldMemory {
         self.caller.rejections()
     }
 
-    /// True if the connection may hold more.
+    /// True if the connection's memory budget is not exhausted.
     pub fn has_capacity(&self) -> bool {
         self.fits(1)
     }
 
-    /// True if the connection may hold this much more: at most as much in total as is left for others. Two concurrent
-    /// calls may both exceed that slightly.
+    /// True if the connection may reserve this many more bytes: its total must not exceed the memory that remains free
+    /// for other connections. Concurrent calls may overshoot slightly.
     fn fits(&self, more: u64) -> bool {
         let (max, all) = self.caller.budget(self.side);
         let free = max.saturating_sub(u64::try_from(all.get()).unwrap_or(0));

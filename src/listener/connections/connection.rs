@@ -127,7 +127,7 @@ impl Connection {
         }
     }
 
-    /// True if nothing more may be read.
+    /// True if reads must return EOF, after an eviction or a handshake timeout.
     fn poll_end(&mut self, context: &mut Context<'_>) -> bool {
         let Some(evicted) = &mut self.evicted else { return true };
         if Pin::new(evicted).poll(context).is_ready() {

@@ -25,7 +25,7 @@ fn full_table_evicts_longest_idle_connection() {
     let all = connections(3, 3);
     let mut joined: Vec<JoinedCaller> =
         (0..3).map(|_| all.join(from("10.0.0.1")).unwrap()).collect();
-    // The first is busy, and the second was used after the third connected.
+    // Connection 0 is busy and connection 1 was used recently, so connection 2 is evicted.
     let busy = joined[0].0.begin(Side::Client).unwrap();
     drop(joined[1].0.begin(Side::Client).unwrap());
     joined.push(all.join(from("10.0.0.2")).unwrap());
@@ -113,7 +113,7 @@ fn revoke_closes_client_connections_but_not_node_connections() {
     let all = connections(10, 10);
     let mut joined: Vec<JoinedCaller> =
         (0..4).map(|_| all.join(from("10.0.0.1")).unwrap()).collect();
-    // The first is a node. The second has a certificate, and the last is trusted.
+    // Connection 0 is a peer, 1 has a revoked certificate, 2 is a plaintext client, and 3 is still authorized.
     joined[1].0.identify(Identity::new("cert:engine"));
     joined[2].0.mark_as_client();
     joined[3].0.identify(Identity::new("cert:admin"));

@@ -153,8 +153,7 @@ impl PeerState {
         let Speaker { store, boots, instance } = peer.speaker();
         let seen = SeenBoots { boots, instance: Some(instance) };
         self.check_boots(store, seen)?;
-        // A process that has to wait is not recorded: its boot counter would cause the rejection of the process that it
-        // waits for.
+        // Do not record a process that must wait: its higher boot counter would get the earlier process rejected.
         match self.live.lock().introduce(peer.speaker(), Instant::now()) {
             Introduction::Welcome => {}
             Introduction::Copy => return Err(self.copy_rejection(store)),

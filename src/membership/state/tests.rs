@@ -92,8 +92,8 @@ async fn handshake_admits_restart_once_earlier_process_is_gone() {
     assert_eq!(second.sink.messages.lock().len(), 2, "nothing more of it was taken");
 }
 
-/// A signed rejection of one node by another.
-fn turn_away(
+/// Builds a rejection of one node that is signed by another.
+fn signed_rejection(
     by: &TestNode,
     rejected: &PeerState,
     reason: RejectionReason,
@@ -111,7 +111,7 @@ async fn rejection_stops_node_only_with_quorum() {
     let third = TestNode::start(3, 2, MemoryRows::new()).await;
     let voters = [voter(1, &first), voter(2, &second), voter(3, &third)];
     first.state.remember_voters(&voters).expect("writes");
-    let removed = |by| turn_away(by, &first.state, RejectionReason::Removed, 0xcc);
+    let removed = |by| signed_rejection(by, &first.state, RejectionReason::Removed, 0xcc);
     let reported = || first.state.metrics().snapshot().rejecting_voters;
     for _ in 0..3 {
         first.state.handle_rejection(&removed(&second));
@@ -122,7 +122,7 @@ async fn rejection_stops_node_only_with_quorum() {
     let mut forged = removed(&second);
     forged.store_id = third.state.local().store.0.to_vec();
     first.state.handle_rejection(&forged);
-    let other = turn_away(&third, &copy(&first, 7), RejectionReason::Removed, 0xcc);
+    let other = signed_rejection(&third, &copy(&first, 7), RejectionReason::Removed, 0xcc);
     first.state.handle_rejection(&other);
     let no_voter = TestNode::start(4, 2, MemoryRows::new()).await;
     first.state.handle_rejection(&removed(&no_voter));
@@ -141,7 +141,7 @@ async fn rejection_stops_node_only_with_quorum() {
 #[tokio::test]
 async fn handshake_rejects_stolen_or_altered_proof() {
     let (first, second) = pair().await;
-    // The first node's identity with a higher boot counter and a proof that was made for something else.
+    // Send the first node's identity with a higher boot counter, and a proof that does not cover this handshake.
     let mut stolen = introduction(&first, &second.state, |_| ()).await;
     stolen = PeerIdentity { proof: stolen.proof, ..first.state.identity() };
     stolen.boot_counter = 1 << 40;
@@ -215,7 +215,7 @@ async fn rejection_stops_removed_node_mid_stream() {
 #[tokio::test]
 async fn rejection_counts_only_from_own_cluster() {
     let (first, second) = pair().await;
-    let rejection = |reason, cluster| turn_away(&second, &first.state, reason, cluster);
+    let rejection = |reason, cluster| signed_rejection(&second, &first.state, reason, cluster);
     first.state.handle_rejection(&rejection(RejectionReason::Removed, 0xdd));
     first.state.handle_rejection(&rejection(RejectionReason::RolledBack, 0xdd));
     for reason in [RejectionReason::UnknownStore, RejectionReason::NotBootstrapped] {
@@ -225,7 +225,7 @@ async fn rejection_counts_only_from_own_cluster() {
     first.state.handle_rejection(&unsigned);
     assert_eq!(first.state.fault(), None);
 
-    // Distrusting the other node is no reason to stop either.
+    // A node that considers its peer removed does not stop either.
     first.resolver.set(NodeId(2), &second.address, Membership::Removed(second.state.local().store));
     let outbound = first.transport(&first.state, limits());
     outbound.send(vec![message(1, Lane::Data, 1)]);

@@ -91,7 +91,7 @@ impl Voters {
         Some(Voters { bundle, sets })
     }
 
-    /// For each set, the shortage under the bundle's rule if these keys have cosigned; `None` if there is none.
+    /// For each voter set, returns how far these keys fall short of the signature threshold; `None` if they meet it.
     fn shortages(&self, keys: &BTreeSet<[u8; 32]>) -> Vec<Option<Shortage>> {
         let shortage = |set: &Vec<Voter>| {
             let own: BTreeSet<_> = set.iter().map(|voter| voter.signer.public_key).collect();
@@ -120,7 +120,7 @@ impl Voters {
         Err(closest.unwrap_or(Shortage { counted: 0, required: 1, ..Shortage::default() }))
     }
 
-    /// Whether a signed checkpoint counts for one of the sets, at whatever time it was cosigned.
+    /// True if a checkpoint meets the signature threshold of any voter set, regardless of the cosignatures' timestamps.
     pub fn count(&self, note: &SignedNote) -> bool {
         let sets = self
             .sets

@@ -284,7 +284,7 @@ impl Download {
     }
 }
 
-/// True if the same bytes may be valid when they are sent again.
+/// True if the error was caused by the received data, so that fetching it again may succeed.
 fn is_senders_fault(error: &SnapshotError) -> bool {
     matches!(
         error,

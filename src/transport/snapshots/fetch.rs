@@ -141,7 +141,7 @@ impl Fetcher {
         let _inside = self.shared.runtime.enter();
         let (fetcher, every) = (Arc::downgrade(&self.shared), self.shared.links.limits.hold_every);
         keep_running("snapshot-holds", move || hold(fetcher.clone(), every));
-        self.shared.pump();
+        self.shared.start_queued();
     }
 
     /// Stops every fetch without notifying the shard, and starts no more.
@@ -189,7 +189,7 @@ impl SnapshotFetcher for Fetcher {
         }
         queue.waiting.insert(shard, manifest);
         drop(queue);
-        self.shared.pump();
+        self.shared.start_queued();
     }
 }
 
@@ -209,7 +209,7 @@ impl FetcherState {
 
     /// Drops queued fetches of snapshots that the sender no longer has. A running fetch detects this itself, or is
     /// already complete.
-    fn lose(&self, lost: &[SnapshotId]) {
+    fn drop_discarded(&self, lost: &[SnapshotId]) {
         let mut queue = self.queue.lock();
         let gone: Vec<(ShardId, SnapshotId)> = queue
             .waiting
@@ -226,7 +226,7 @@ impl FetcherState {
 
     /// Starts queued fetches within the limits. A shard's next fetch waits until the previous one ends: both write to
     /// the shard's staging area.
-    fn pump(self: &Arc<Self>) {
+    fn start_queued(self: &Arc<Self>) {
         if self.target.get().is_none() {
             return;
         }
@@ -278,7 +278,7 @@ impl FetcherState {
         if !matches!(outcome, Err(FetchError::Stopped)) {
             target.reports.fetched(shard, id, outcome.is_ok());
         }
-        self.pump();
+        self.start_queued();
     }
 }
 
@@ -295,7 +295,7 @@ async fn hold(shared: Weak<FetcherState>, every: Duration) {
             // Later keepalives cover the remaining snapshots once these are done.
             ids.truncate(HELD_MAX);
             match timeout(RESPONSE_TIMEOUT, query(&shared.links, sender, &ids)).await {
-                Ok(Ok(lost)) => shared.lose(&lost),
+                Ok(Ok(lost)) => shared.drop_discarded(&lost),
                 Ok(Err(error)) => debug!(%sender, %error, "failed to send snapshot keepalive"),
                 Err(_) => debug!(%sender, "snapshot keepalive timed out"),
             }

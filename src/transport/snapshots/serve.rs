@@ -171,7 +171,7 @@ impl SnapshotServer {
         self.check_requesting(fetch.cluster, fetch.node, fetch.store)?;
         let id = SnapshotId(fetch.snapshot);
         let shard = self.store.outgoing(id).ok_or_else(|| unknown(id))?;
-        // A receiver that has to wait is alive as well.
+        // Report a receiver that waits for a free stream as alive, so that its snapshot is kept.
         self.report(shard, id, fetch.file, fetch.offset);
         match self.streams.clone().try_acquire_owned() {
             Ok(permit) => Ok((fetch, shard, permit)),
@@ -200,7 +200,7 @@ impl SnapshotServer {
         self.reports.progress(shard, id, file, offset);
     }
 
-    /// Waits until this many bytes may be sent. Streams wait for each other's bytes, not for the lock.
+    /// Waits until the rate limit allows this many bytes. All streams share the limit; no lock is held while waiting.
     async fn wait_for_rate(&self, bytes: u64) {
         let rate = Rate { per_second: self.limits.bytes_per_second, burst: BURST };
         let now = Instant::now().into_std();
@@ -302,7 +302,7 @@ fn read_fragment(
         let data = match store.read_chunk(id, file, offset, bytes_max) {
             Ok(data) => data,
             Err(SnapshotError::Unknown(_)) => return Err(unknown(id)),
-            // It is the end of the snapshot only if the position follows one of its files.
+            // An unknown file marks the end of the snapshot, unless it is the position that the receiver requested.
             Err(SnapshotError::UnknownFile { .. })
                 if !is_first || (file, offset) != (first_file, first_offset) =>
             {

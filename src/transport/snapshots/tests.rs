@@ -34,8 +34,8 @@ fn fetch_limits() -> FetchLimits {
     }
 }
 
-/// The sender's service, its reports, and where it listens.
-async fn serving(
+/// Starts the sender's snapshot service. Returns the server, its report log and its address.
+async fn start_server(
     pair: &Pair,
     limits: ServeLimits,
 ) -> (Arc<SnapshotServer>, Arc<ReportLog>, String) {
@@ -47,8 +47,8 @@ async fn serving(
     (server, reported, address)
 }
 
-/// A fetcher of the receiver that expects the sender at this address, and its reports.
-fn fetching(pair: &Pair, address: &str, limits: FetchLimits) -> (Arc<Fetcher>, Arc<ReportLog>) {
+/// Creates the receiver's fetcher for a sender at this address. Returns the fetcher and its report log.
+fn start_fetcher(pair: &Pair, address: &str, limits: FetchLimits) -> (Arc<Fetcher>, Arc<ReportLog>) {
     let reported = ReportLog::new();
     let fetcher = Fetcher::new(
         pair.receiver.requesting,
@@ -60,7 +60,7 @@ fn fetching(pair: &Pair, address: &str, limits: FetchLimits) -> (Arc<Fetcher>, A
     (fetcher, reported)
 }
 
-fn wish(manifest: &SnapshotManifest) -> FetchSnapshot {
+fn fetch_request(manifest: &SnapshotManifest) -> FetchSnapshot {
     FetchSnapshot { manifest: Box::new(manifest.clone()) }
 }
 
@@ -97,16 +97,16 @@ async fn rejection(address: &str, request: FetchRequest) -> FetchRejectionReason
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fetch_resumes_after_broken_connection() {
     let pair = Pair::start().await;
-    let (_, server_reported, address) = serving(&pair, serve_limits()).await;
+    let (_, server_reported, address) = start_server(&pair, serve_limits()).await;
     let bytes = pair.manifest.bytes();
     let wire = BreakingProxy::to(address, bytes / 2).await;
-    let (fetcher, reported) = fetching(&pair, &wire.address, fetch_limits());
-    fetcher.fetch(wish(&pair.manifest));
+    let (fetcher, reported) = start_fetcher(&pair, &wire.address, fetch_limits());
+    fetcher.fetch(fetch_request(&pair.manifest));
     let (shard, id) = (SHARD, pair.manifest.id);
     assert_eq!(reported.ends(1).await, [(shard, id, true)]);
     assert_eq!(wire.connections.load(Ordering::Relaxed), 2);
     let later = wire.later_bytes.load(Ordering::Relaxed);
-    // A chunk in transit is lost, but little else.
+    // The fetch resumes where it broke off, so only about one chunk is sent twice.
     assert!(later > bytes / 4 && later < bytes * 3 / 4, "{later} bytes of {bytes} came again");
     assert_eq!(fetcher.running(), 0);
     // Progress is reported for the first request, and hardly more often, because the whole transfer takes only a
@@ -134,7 +134,7 @@ async fn fetch_resumes_after_broken_connection() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fetch_resumes_in_another_fetcher() {
     let pair = Pair::start().await;
-    let (server, _, address) = serving(&pair, serve_limits()).await;
+    let (server, _, address) = start_server(&pair, serve_limits()).await;
     let mut stream = query(&address, probe(&pair).into()).await;
     let store = pair.receiver.driver.handle().snapshots();
     let mut staging = store.receive(&pair.manifest).expect("a staging");
@@ -146,15 +146,15 @@ async fn fetch_resumes_in_another_fetcher() {
     until("the stream is closed", || server.streams_open() == 0).await;
     let have = store.receive(&pair.manifest).expect("the same staging").next();
     assert!(have.is_some_and(|index| index > (0, 0)), "nothing was kept: {have:?}");
-    let (fetcher, reported) = fetching(&pair, &address, fetch_limits());
-    fetcher.fetch(wish(&pair.manifest));
+    let (fetcher, reported) = start_fetcher(&pair, &address, fetch_limits());
+    fetcher.fetch(fetch_request(&pair.manifest));
     assert_eq!(reported.ends(1).await, [(SHARD, pair.manifest.id, true)]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn serve_makes_third_stream_wait() {
     let pair = Pair::start().await;
-    let (server, reported, address) = serving(&pair, serve_limits()).await;
+    let (server, reported, address) = start_server(&pair, serve_limits()).await;
     let request: FetchRequest = probe(&pair).into();
     let first = query(&address, request.clone()).await;
     let second = query(&address, request.clone()).await;
@@ -162,8 +162,8 @@ async fn serve_makes_third_stream_wait() {
     assert_eq!(rejection(&address, request).await, FetchRejectionReason::Busy);
     assert!(!reported.progress.lock().is_empty());
     let wire = BreakingProxy::to(address, u64::MAX).await;
-    let (fetcher, fetched) = fetching(&pair, &wire.address, fetch_limits());
-    fetcher.fetch(wish(&pair.manifest));
+    let (fetcher, fetched) = start_fetcher(&pair, &wire.address, fetch_limits());
+    fetcher.fetch(fetch_request(&pair.manifest));
     until("the fetcher has retried", || wire.connections.load(Ordering::Relaxed) > 2).await;
     assert!(fetched.fetched.lock().is_empty());
     drop(first);
@@ -176,7 +176,7 @@ async fn serve_makes_third_stream_wait() {
 async fn serve_reports_waiting_receiver_as_alive() {
     let pair = Pair::start().await;
     let limits = ServeLimits { streams_max: 0, ..serve_limits() };
-    let (_, reported, address) = serving(&pair, limits).await;
+    let (_, reported, address) = start_server(&pair, limits).await;
     for _ in 0..3 {
         let rejected = rejection(&address, probe(&pair).into()).await;
         assert_eq!(rejected, FetchRejectionReason::Busy);
@@ -191,7 +191,7 @@ async fn serve_reports_waiting_receiver_as_alive() {
 async fn serve_closes_stream_of_stalled_receiver() {
     let pair = Pair::start().await;
     let limits = ServeLimits { stall_max: Duration::from_millis(50), ..serve_limits() };
-    let (server, _, address) = serving(&pair, limits).await;
+    let (server, _, address) = start_server(&pair, limits).await;
     let mut stream = query(&address, probe(&pair).into()).await;
     assert!(next(&mut stream).await.is_some_and(|fragment| fragment.is_ok()));
     until("the stream is closed", || server.streams_open() == 0).await;
@@ -206,7 +206,7 @@ async fn serve_closes_stream_of_stalled_receiver() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn serve_rejects_invalid_requests() {
     let pair = Pair::start().await;
-    let (server, reported, address) = serving(&pair, serve_limits()).await;
+    let (server, reported, address) = start_server(&pair, serve_limits()).await;
     let requested = probe(&pair);
     let files = u32::try_from(pair.manifest.files.len()).expect("few");
     let wrong = [
@@ -239,7 +239,7 @@ async fn serve_closes_open_streams_on_shutdown() {
     let pair = Pair::start().await;
     // A rate limit so low that the second chunk would take minutes.
     let limits = ServeLimits { bytes_per_second: 64, ..serve_limits() };
-    let (server, _, address) = serving(&pair, limits).await;
+    let (server, _, address) = start_server(&pair, limits).await;
     let mut stream = query(&address, probe(&pair).into()).await;
     until("the stream is open", || server.streams_open() == 1).await;
     server.close();
@@ -250,12 +250,12 @@ async fn serve_closes_open_streams_on_shutdown() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fetch_fails_immediately_for_unknown_snapshot() {
     let pair = Pair::start().await;
-    let (_, _, address) = serving(&pair, serve_limits()).await;
+    let (_, _, address) = start_server(&pair, serve_limits()).await;
     let wire = BreakingProxy::to(address, u64::MAX).await;
-    let (fetcher, reported) = fetching(&pair, &wire.address, fetch_limits());
+    let (fetcher, reported) = start_fetcher(&pair, &wire.address, fetch_limits());
     let mut manifest = pair.manifest.clone();
     manifest.id = SnapshotId([7; 16]);
-    fetcher.fetch(wish(&manifest));
+    fetcher.fetch(fetch_request(&manifest));
     assert_eq!(reported.ends(1).await, [(SHARD, manifest.id, false)]);
     assert_eq!(wire.connections.load(Ordering::Relaxed), 1);
 }
@@ -264,29 +264,29 @@ async fn fetch_fails_immediately_for_unknown_snapshot() {
 async fn fetch_fails_on_corrupt_chunks_or_timeout() {
     let pair = Pair::start().await;
     let (sender, address) = BadSender::listen(Behaviour::Corruptions).await;
-    let (fetcher, reported) = fetching(&pair, &address, fetch_limits());
-    fetcher.fetch(wish(&pair.manifest));
+    let (fetcher, reported) = start_fetcher(&pair, &address, fetch_limits());
+    fetcher.fetch(fetch_request(&pair.manifest));
     assert_eq!(reported.ends(1).await, [(SHARD, pair.manifest.id, false)]);
     assert_eq!(sender.requested.lock().len(), 3);
     let short = Duration::from_millis(50);
     let limits = FetchLimits { chunk_wait_max: short, silence_max: short, ..fetch_limits() };
     for behaviour in [Behaviour::Unresponsive, Behaviour::Hangs] {
         let (sender, address) = BadSender::listen(behaviour).await;
-        let (fetcher, reported) = fetching(&pair, &address, limits);
-        fetcher.fetch(wish(&pair.manifest));
+        let (fetcher, reported) = start_fetcher(&pair, &address, limits);
+        fetcher.fetch(fetch_request(&pair.manifest));
         assert_eq!(reported.ends(1).await, [(SHARD, pair.manifest.id, false)], "{behaviour:?}");
         assert!(!sender.requested.lock().is_empty());
     }
     // No server listens on this port.
-    let (fetcher, reported) = fetching(&pair, "127.0.0.1:1", limits);
-    fetcher.fetch(wish(&pair.manifest));
+    let (fetcher, reported) = start_fetcher(&pair, "127.0.0.1:1", limits);
+    fetcher.fetch(fetch_request(&pair.manifest));
     assert_eq!(reported.ends(1).await, [(SHARD, pair.manifest.id, false)]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keepalive_keeps_snapshots_and_reports_unknown_ones() {
     let pair = Pair::start().await;
-    let (_, reported, address) = serving(&pair, serve_limits()).await;
+    let (_, reported, address) = start_server(&pair, serve_limits()).await;
     let (Requester { cluster, node, store }, kept) = (pair.receiver.requesting, pair.manifest.id);
     let hold = HoldInput { cluster, node, store, snapshots: vec![kept.0, [7; 16]] };
     let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("an address");
@@ -317,14 +317,14 @@ async fn fetch_is_dropped_from_queue_if_sender_discarded_snapshot() {
     let pair = Pair::start().await;
     // The rate is so low that the first fetch stays in progress for minutes.
     let limits = ServeLimits { bytes_per_second: 64, ..serve_limits() };
-    let (server, server_reported, address) = serving(&pair, limits).await;
+    let (server, server_reported, address) = start_server(&pair, limits).await;
     let limits =
         FetchLimits { fetches_max: 1, hold_every: Duration::from_millis(20), ..fetch_limits() };
-    let (fetcher, reported) = fetching(&pair, &address, limits);
-    fetcher.fetch(wish(&pair.manifest));
+    let (fetcher, reported) = start_fetcher(&pair, &address, limits);
+    fetcher.fetch(fetch_request(&pair.manifest));
     until("the first fetch is running", || server.streams_open() == 1).await;
     let gone = variant(&pair.manifest, 7, 1);
-    fetcher.fetch(wish(&gone));
+    fetcher.fetch(fetch_request(&gone));
     assert_eq!(reported.ends(1).await, [(gone.shard, gone.id, false)]);
     assert_eq!(fetcher.running(), 1);
     // A chunk takes minutes, yet the sender learns every second that the snapshot is still wanted.
@@ -342,22 +342,22 @@ async fn fetch_prioritizes_system_shard_and_newest_request() {
     let pair = Pair::start().await;
     let (sender, address) = BadSender::listen(Behaviour::Hangs).await;
     let limits = FetchLimits { fetches_max: 1, ..fetch_limits() };
-    let (fetcher, reported) = fetching(&pair, &address, limits);
+    let (fetcher, reported) = start_fetcher(&pair, &address, limits);
     let requested = || sender.requested.lock().iter().map(|id| id[0]).collect::<Vec<_>>();
-    fetcher.fetch(wish(&variant(&pair.manifest, 5, 1)));
+    fetcher.fetch(fetch_request(&variant(&pair.manifest, 5, 1)));
     until("the first fetch is running", || requested() == [1]).await;
     for (shard, id) in [(7, 2), (0, 3), (5, 1), (7, 4)] {
-        fetcher.fetch(wish(&variant(&pair.manifest, shard, id)));
+        fetcher.fetch(fetch_request(&variant(&pair.manifest, shard, id)));
     }
     assert_eq!(fetcher.running(), 1);
     // A newer snapshot for the shard in progress replaces the current fetch, and waits behind `_system`.
-    fetcher.fetch(wish(&variant(&pair.manifest, 5, 6)));
+    fetcher.fetch(fetch_request(&variant(&pair.manifest, 5, 6)));
     until("`_system` is fetched next", || requested() == [1, 3]).await;
-    fetcher.fetch(wish(&variant(&pair.manifest, 0, 7)));
+    fetcher.fetch(fetch_request(&variant(&pair.manifest, 0, 7)));
     until("the newer `_system` snapshot is next", || requested() == [1, 3, 7]).await;
     fetcher.close();
     until("nothing runs any more", || fetcher.running() == 0).await;
-    fetcher.fetch(wish(&variant(&pair.manifest, 9, 9)));
+    fetcher.fetch(fetch_request(&variant(&pair.manifest, 9, 9)));
     assert_eq!((fetcher.running(), requested()), (0, vec![1, 3, 7]));
     assert!(
         reported.fetched.lock().is_empty(),
@@ -369,14 +369,14 @@ async fn fetch_prioritizes_system_shard_and_newest_request() {
 #[tokio::test]
 async fn fetch_waits_until_fetcher_is_attached() {
     let pair = Pair::start().await;
-    let (_, _, address) = serving(&pair, serve_limits()).await;
+    let (_, _, address) = start_server(&pair, serve_limits()).await;
     let fetcher = Fetcher::new(
         pair.receiver.requesting,
         pair.resolver(&address),
         fetch_limits(),
         MemberPass::default(),
     );
-    fetcher.fetch(wish(&pair.manifest));
+    fetcher.fetch(fetch_request(&pair.manifest));
     assert_eq!(fetcher.running(), 0);
     let reported = ReportLog::new();
     fetcher.attach(pair.receiver.driver.handle().snapshots(), reported.clone());

@@ -434,8 +434,8 @@ impl World {
         (node.seen, node.pending_join, node.round, node.driving) = (None, None, None, None);
     }
 
-    /// One random event, faults included.
-    fn disturb(&mut self) {
+    /// Executes one random event, which may be a fault.
+    fn random_step(&mut self) {
         let count = self.nodes.len();
         let (i, j) = (self.random.random_range(0..count), self.random.random_range(0..count));
         match self.random.random_range(0..100) {
@@ -470,8 +470,8 @@ impl World {
         }
     }
 
-    /// One poll of every node, without faults.
-    fn calm(&mut self) {
+    /// Lets every node poll its peers once, without faults.
+    fn fault_free_round(&mut self) {
         self.blocked.clear();
         for i in 0..self.nodes.len() {
             self.start_round(i);
@@ -501,14 +501,14 @@ fn bootstrap_creates_exactly_one_cluster_under_any_schedule() {
     for seed in 0..20_000 {
         let mut world = World::new(seed);
         for _ in 0..400 {
-            world.disturb();
+            world.random_step();
             let clusters = world.clusters();
             assert!(clusters.len() <= 1, "seed {seed}: {clusters:?}");
         }
         bootstrapped_in_disorder += world.clusters().len();
         released += world.released;
         for _ in 0..12 {
-            world.calm();
+            world.fault_free_round();
         }
         assert_eq!(world.clusters().len(), 1, "seed {seed}");
         let is_member = |node: &Node| matches!(node.standing, BootstrapState::Member(_));

@@ -14,7 +14,7 @@ use crate::listener::connections::HeldMemory;
 
 /// Maximum number of buffered bytes.
 const BUFFER_BYTES_MAX: usize = 32 * 1024;
-/// Polls of the connection's task that buffered bytes wait for, including the one that wrote them.
+/// Number of polls of the connection's task after which the buffer is flushed, including the poll that filled it.
 const POLLS_MAX: u8 = 2;
 
 /// The unsent bytes of one connection. They are charged to its memory budget.

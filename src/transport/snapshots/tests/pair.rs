@@ -170,7 +170,7 @@ async fn fill(shards: &ShardHandle) {
     }
 }
 
-/// The value of an entity, the same for the same key.
+/// Returns a deterministic entity value for a key.
 pub(super) fn value_of(key: &str) -> Vec<u8> {
     key.bytes().cycle().take(VALUE_BYTES).collect()
 }
