@@ -100,7 +100,11 @@ async fn mark_busy(
 
 /// Restricts the listener to probes and metrics while authorization is enabled, because it does not authenticate
 /// clients.
-async fn restrict_to_public_paths(State(api): State<Api>, request: Request, next: Next) -> Response {
+async fn restrict_to_public_paths(
+    State(api): State<Api>,
+    request: Request,
+    next: Next,
+) -> Response {
     if !api.is_authorization_disabled() && !PUBLIC_PATHS.contains(&request.uri().path()) {
         let reason =
             "authorization is enabled, and the HTTP listener does not authenticate clients\n";

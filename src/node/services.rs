@@ -310,7 +310,11 @@ fn known_addresses(genesis: &GenesisPromise, peers: &PeerState) -> Result<Vec<St
 }
 
 /// Creates this initial member's replica of `_system`, unless it was created before a crash.
-fn create_system_replica(store: &Store, genesis: &GenesisPromise, node: NodeId) -> Result<(), BootError> {
+fn create_system_replica(
+    store: &Store,
+    genesis: &GenesisPromise,
+    node: NodeId,
+) -> Result<(), BootError> {
     let table: Vec<Replica> = (1..)
         .zip(genesis.initial_members())
         .map(|(number, _)| Replica { replica_id: ReplicaId(number), node: NodeId(number) })

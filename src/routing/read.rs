@@ -142,7 +142,7 @@ impl Call {
                     Ok(row) if row.height >= freshness.height_min => {
                         return Ok(ReadDestination::Local(owner, Box::new(row)));
                     }
-                    // This replica lags behind the requested height, so use the leader.
+                    // This replica is too stale for the read, so route it to the leader.
                     Ok(_) | Err(Failure::WrongShard { .. }) => {}
                     Err(failure) => return Err(failure),
                 },

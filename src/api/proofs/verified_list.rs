@@ -141,7 +141,7 @@ impl Api {
         list: &ListProof,
     ) -> String {
         let Some(last) = list.continuation_key(&requested.prefix) else { return String::new() };
-        // Expired entities are included; the client filters them.
+        // The cursor needs no timestamp, because the client filters expired entities.
         let cursor = PageCursor { height, time_seconds: 0, after: last.to_vec() };
         self.tokens(&call.context).seal(&requested.query(), &cursor)
     }

@@ -133,7 +133,10 @@ async fn corrupt_message_between_nodes_is_rejected() {
                 let mut changed = whole.clone();
                 changed[permit] ^= bit;
                 let status = read(&changed, step).await.unwrap_err();
-                assert_eq!(rejection_reason(&status), (Code::Unavailable, "MESSAGE_DAMAGED".to_owned()));
+                assert_eq!(
+                    rejection_reason(&status),
+                    (Code::Unavailable, "MESSAGE_DAMAGED".to_owned())
+                );
             }
         }
     }

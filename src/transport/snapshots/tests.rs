@@ -48,7 +48,11 @@ async fn start_server(
 }
 
 /// Creates the receiver's fetcher for a sender at this address. Returns the fetcher and its report log.
-fn start_fetcher(pair: &Pair, address: &str, limits: FetchLimits) -> (Arc<Fetcher>, Arc<ReportLog>) {
+fn start_fetcher(
+    pair: &Pair,
+    address: &str,
+    limits: FetchLimits,
+) -> (Arc<Fetcher>, Arc<ReportLog>) {
     let reported = ReportLog::new();
     let fetcher = Fetcher::new(
         pair.receiver.requesting,
@@ -106,7 +110,7 @@ async fn fetch_resumes_after_broken_connection() {
     assert_eq!(reported.ends(1).await, [(shard, id, true)]);
     assert_eq!(wire.connections.load(Ordering::Relaxed), 2);
     let later = wire.later_bytes.load(Ordering::Relaxed);
-    // The fetch resumes where it broke off, so only about one chunk is sent twice.
+    // The fetch resumes after the broken connection instead of starting over.
     assert!(later > bytes / 4 && later < bytes * 3 / 4, "{later} bytes of {bytes} came again");
     assert_eq!(fetcher.running(), 0);
     // Progress is reported for the first request, and hardly more often, because the whole transfer takes only a
