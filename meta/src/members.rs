@@ -192,7 +192,8 @@ pub fn next_step(entity: &ShardEntity, view: &ShardView, is_link_stored: bool) -
         // promoted, and is removed in a second joint configuration.
         remove.retain(|voter| *voter != view.leader);
     }
-    // Signed by a leader that is in both voter sets, so that the signature counts under either bundle.
+    // The link is signed by a leader that is in both voter sets, so that its signature counts under either trust
+    // bundle.
     if entity.id == ShardId::SYSTEM && !is_link_stored {
         return Some(Step::StoreLink);
     }

@@ -16,7 +16,7 @@ use crate::members::CATCH_UP_ENTRIES_MAX;
 #[cfg(test)]
 mod tests;
 
-/// While snapshot bytes keep arriving, the node waits for a replica at most this multiple of the `wait_timeout` timeout.
+/// While snapshot data keeps arriving, the wait for a replica is capped at this multiple of `wait_timeout`.
 const TIMEOUT_FACTOR_WITH_PROGRESS: u32 = 24;
 
 /// How far a local replica has caught up with its shard.
@@ -139,10 +139,14 @@ impl ReplicaWatch {
             let members = shard.replicas.iter().filter(|one| !one.is_given_up());
             let mut lost = members.filter_map(|one| removed.get(&one.node));
             let is_short = match shard.incoming().any(|one| one.node == view.node) {
-                // A learner does not count yet. But if it replaces a live replica, no copy is missing.
+                // A learner is not a full copy yet, but the shard is under-replicated only if it replaces a lost
+                // replica.
                 true => lost.next().is_some(),
                 // This node replaces a lost replica as soon as `_system` assigns it.
-                false => lost.any(|name| *name == here.name) || self.is_own_short(shard, view),
+                false => {
+                    lost.any(|name| *name == here.name)
+                        || self.is_local_replica_lagging(shard, view)
+                }
             };
             if is_short {
                 lagging.insert(shard.id);
@@ -152,7 +156,7 @@ impl ReplicaWatch {
     }
 
     /// True if the local replica is in the shard's new set and has not caught up.
-    fn is_own_short(&mut self, shard: &ShardEntity, view: &ReadinessView<'_>) -> bool {
+    fn is_local_replica_lagging(&mut self, shard: &ShardEntity, view: &ReadinessView<'_>) -> bool {
         let ours = shard.replica_on(view.node).filter(|replica| replica.in_new_set);
         let Some(ours) = ours else { return false };
         match view.replicas.get(&shard.id) {

@@ -35,7 +35,7 @@ pub struct QuorumReport {
 /// One node's view of a shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ShardQuorum {
-    /// The shard.
+    /// ID of the shard.
     pub shard: ShardId,
     /// The voters according to the node's metadata: one set, or two during a membership change.
     pub voter_sets: Vec<Vec<NodeId>>,
@@ -44,7 +44,8 @@ pub struct ShardQuorum {
 }
 
 impl QuorumReport {
-    /// The report of `node` to the node `corrupt`. `shards` is the node's metadata, and `healthy` its healthy voters.
+    /// Builds the report that `node` sends to the node `corrupt`, from its shard metadata and its healthy voting
+    /// replicas.
     pub fn new(
         node: NodeId,
         corrupt: NodeId,

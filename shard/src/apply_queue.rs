@@ -21,7 +21,7 @@ use crate::ingress::ExclusiveJob;
 
 /// Longest time for which an entry is deferred.
 const DEFERRAL_MAX: Duration = Duration::from_millis(50);
-/// Each unit of apply time defers entries by this many units: the thread counts as busy above 10 % utilization.
+/// Ratio of deferral time to apply time. The apply thread counts as busy above 10% utilization.
 const DEFERRAL_PER_APPLY_TIME: u32 = 10;
 /// How long after a read a shard's entries are not deferred. Covers the ReadIndex round that commits them.
 const READ_WINDOW: Duration = Duration::from_millis(200);
@@ -37,7 +37,7 @@ pub(crate) enum Urgency {
 /// The next unit of work for the apply thread.
 pub(crate) enum ApplyWork {
     Batch(CommittedBatch),
-    /// Everything that was queued before this job has been handed out.
+    /// An exclusive job. All work queued before it has already been dequeued.
     Exclusive(ExclusiveJob),
 }
 
@@ -130,7 +130,7 @@ impl ApplyQueue {
         }
     }
 
-    /// Makes everything due that is queued now.
+    /// Schedules all queued entries, including deferred ones.
     pub(crate) fn schedule_all(&mut self) {
         while !self.backlogs.is_empty() {
             self.schedule_round(self.backlogs.keys().copied().collect());
@@ -151,7 +151,7 @@ impl ApplyQueue {
         self.backlogs.values().map(|backlog| self.due_at(backlog)).min()
     }
 
-    /// Charges the time that a batch took.
+    /// Records the time spent applying a batch, which determines how long later entries are deferred.
     pub(crate) fn record_apply(&mut self, began: Instant, ended: Instant) {
         let deferral = (ended - began) * DEFERRAL_PER_APPLY_TIME;
         self.busy_until = (self.busy_until.max(began) + deferral).min(ended + DEFERRAL_MAX);
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     const MS: Duration = Duration::from_millis(1);
-    /// Fits three entries.
+    /// A batch size that fits three entries.
     const QUANTUM_BYTES: u64 = 3500;
 
     struct Fixture {

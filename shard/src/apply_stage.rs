@@ -102,7 +102,7 @@ impl ApplyStage {
                 self.corruptions.stopped(shard, &error.to_string());
                 inputs.push(Input::Corrupt { shard, is_stopped: true });
             }
-            // The outcome of their commands is unknown on this node.
+            // The entries were not applied, so their callers get an unknown outcome.
             reply(one, Vec::new(), waiting);
             self.metrics.apply_backlog_bytes.fetch_sub(committed_bytes(&one[0]), Ordering::Relaxed);
         }

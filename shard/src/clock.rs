@@ -80,7 +80,7 @@ struct ComparedClock {
 impl ComparedClock {
     /// True if the local time `own` needs no comparison: a majority agreed recently, and the wall clock has not jumped
     /// since.
-    fn is_right(&self, own: Now) -> bool {
+    fn is_recently_agreed(&self, own: Now) -> bool {
         self.agreed.is_some_and(|agreed| {
             let passed_ms = own.monotonic_ms.saturating_sub(agreed.monotonic_ms);
             let expected_ns = agreed.wall_ns + passed_ms * 1_000_000;
@@ -153,7 +153,7 @@ impl Clock for PeerClocks {
         // Read under the lock, so that callers get times in the order in which they took the lock.
         let mut clock = self.clock.lock();
         let own = SystemClock.now();
-        if clock.is_right(own) {
+        if clock.is_recently_agreed(own) {
             return own;
         }
         let now = clock.cluster.time(own);
@@ -218,10 +218,16 @@ mod tests {
         };
         let cluster = ClusterClock::new(1);
         let clock = ComparedClock { cluster, agreed: Some(at(5_000, 80_000)) };
-        assert!(clock.is_right(at(5_000, 80_000)) && clock.is_right(at(5_099, 80_098)));
-        assert!(!clock.is_right(at(5_100, 80_100)), "the cached agreement has expired");
-        assert!(!clock.is_right(at(5_010, 80_013)) && !clock.is_right(at(5_010, 80_007)));
-        assert!(!ComparedClock { agreed: None, ..clock }.is_right(at(5_000, 80_000)));
+        assert!(
+            clock.is_recently_agreed(at(5_000, 80_000))
+                && clock.is_recently_agreed(at(5_099, 80_098))
+        );
+        assert!(!clock.is_recently_agreed(at(5_100, 80_100)), "the cached agreement has expired");
+        assert!(
+            !clock.is_recently_agreed(at(5_010, 80_013))
+                && !clock.is_recently_agreed(at(5_010, 80_007))
+        );
+        assert!(!ComparedClock { agreed: None, ..clock }.is_recently_agreed(at(5_000, 80_000)));
     }
 
     #[test]

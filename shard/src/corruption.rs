@@ -191,7 +191,7 @@ mod tests {
         assert!(!corruptions.is_stopped(shard) && !corruptions.holds(shard));
         corruptions.unreadable(shard, "block 7");
         assert_eq!((reported(), corruptions.holds(shard)), (0, false));
-        // Deleting a replica clears its record.
+        // Deleting a replica clears its corruption record.
         corruptions.stopped(ShardId(4), "entry 2");
         corruptions.remove_shard(ShardId(4));
         assert!(!corruptions.is_stopped(ShardId(4)) && !corruptions.holds(ShardId(4)));

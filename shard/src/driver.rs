@@ -95,7 +95,7 @@ impl EventLoop {
         self.apply.close();
         // A thread that panicked has already terminated the process.
         let _ = apply_thread.join();
-        // Abandons any snapshot being created; an installation resumes at the next startup.
+        // Dropping the workers abandons any snapshot being created; an installation resumes at the next startup.
         drop(self.workers);
         // Waiters in the maps and the channel are dropped too, which rejects their requests.
         if flush { self.replicas.store.sync() } else { Ok(()) }
@@ -278,7 +278,7 @@ impl EventLoop {
         }
         self.statuses.changed(&effects.changed);
         self.reply(&effects);
-        // Before the log write, so that applying overlaps with its sync. These entries are durable already.
+        // Apply before the log write, so that it overlaps with the sync. Committed entries are already durable.
         if !effects.committed.is_empty() {
             self.apply(&mut effects);
         }

@@ -16,13 +16,13 @@ use std::sync::Arc;
 use ledger_types::{ShardId, VaultRef};
 use parking_lot::Mutex;
 
-/// Work that one vault may have in flight, in units of `CheckedCommand::cost`: five to fifteen milliseconds of
-/// apply. With 512, the p99 latency of a neighbor exceeded 100 ms (decision 0078).
+/// Admission window of a vault: the work that it may have in flight, in units of `CheckedCommand::cost`, or 5 to 15 ms
+/// of apply time. With 512, the p99 latency of other vaults exceeded 100 ms (decision 0078).
 const VAULT_WINDOW: u64 = 320;
-/// Work in flight above which a shard admits nothing more.
+/// Admission window of a shard: the work in flight above which it admits no more proposals.
 const SHARD_WINDOW: u64 = 4 * VAULT_WINDOW;
 
-/// A proposal's share of the windows.
+/// The capacity that a proposal occupies in the admission windows of its vault and shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Claim {
     pub(crate) shard: ShardId,

@@ -94,7 +94,7 @@ impl LogSink {
         let entry_bytes: usize = entries().map(|entry| entry.data.len() + 64).sum();
         let mut batch = self.store.batch(entry_bytes + 128);
         let is_corrupt = |one: &&TruncateLog| one.replaced.is_some();
-        // Must come first, because the step may have a newer hard state.
+        // Truncations must be written first, because the step may contain a newer hard state.
         for one in log_batch.truncations.iter().filter(is_corrupt) {
             add_truncation(&mut batch, one);
         }

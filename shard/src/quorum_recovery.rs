@@ -161,7 +161,7 @@ impl RecoveringReplica<'_> {
         tried
     }
 
-    /// The entries without their commands for these vaults.
+    /// Returns the entries with all commands for these vaults replaced by no-ops.
     fn without(
         &self,
         entries: &[LogEntry],

@@ -20,7 +20,7 @@ use crate::store::{Store, StoreError};
 
 /// Bytes read between two pauses.
 const CHUNK_BYTES: u64 = 256 << 10;
-/// Bytes charged for seeking to a range, so that many small vaults are also read slowly.
+/// Bytes charged against the rate limit for each seek, so that scrubbing many small vaults is throttled too.
 const RANGE_BYTES: u64 = 4 << 10;
 /// Bytes charged for each shard, so that a pass over thousands of empty shards is not a continuous load.
 const SHARD_BYTES: u64 = 256 << 10;

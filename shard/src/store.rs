@@ -167,7 +167,7 @@ impl Store {
         DiskSpace::of(&self.directory)
     }
 
-    /// The thresholds at which that disk counts as low and as full.
+    /// The free space thresholds at which the store's disk counts as low and as full.
     pub fn room_limits(&self) -> FreeSpaceLimits {
         self.room_limits
     }

@@ -155,7 +155,7 @@ impl BlockListener for Blocks {
         let mut heights = self.heights.lock().unwrap();
         for block in blocks {
             let last = heights.insert(block.vault, block.height);
-            // Blocks in between may have come with a snapshot.
+            // Heights may be skipped if the replica installed a snapshot.
             let is_next = last.is_none_or(|last| last < block.height);
             assert!(is_next || self.may_repeat(), "blocks come in order");
         }
@@ -269,7 +269,7 @@ fn write(shard: u64, number: u64, key: &str) -> Vec<u8> {
     write_to(vault_of(shard), number, vec![set(key, value_of(key))])
 }
 
-/// Close to the size limit of a request.
+/// Builds a write that is close to the request size limit.
 fn large_write(shard: u64) -> Vec<u8> {
     let operations = (0..7).map(|number: u8| set(&number.to_string(), vec![0; 1 << 20]));
     write_to(vault_of(shard), 0, operations.collect())
@@ -297,12 +297,12 @@ fn value_of(key: &str) -> Vec<u8> {
     key.repeat(20).into_bytes()
 }
 
-/// A command of the vault's first owner.
+/// Encodes a command at the vault's first owner epoch.
 pub(crate) fn command(kind: CommandKind, vault: VaultRef, body: &[u8]) -> Vec<u8> {
     Command { kind: kind as u8, vault, owner_epoch: OwnerEpoch(1), body }.encode()
 }
 
-/// The same command for another vault.
+/// Re-encodes a command for a different vault.
 fn for_vault(vault: VaultRef, command: &[u8]) -> Vec<u8> {
     Command { vault, ..Command::decode(command).unwrap() }.encode()
 }

@@ -193,7 +193,7 @@ impl BootstrapCluster {
     }
 }
 
-/// The command's last field: absent for a majority.
+/// Reads the signature threshold, which is the command's last field and is omitted for a majority.
 fn read_threshold(reader: &mut Reader<'_>) -> Result<Threshold, DecodeError> {
     let field = "note threshold";
     if reader.remaining() == 0 {
@@ -262,7 +262,7 @@ mod tests {
             assert_eq!(bytes, [&majority[..], &[2, 0, voters as u8]].concat());
             assert_eq!(SystemCommand::decode(&bytes), Ok(command));
         }
-        // A majority has one encoding, and an unreachable threshold has none.
+        // Decoding rejects an explicitly encoded majority, and truncated, zero or unreachable thresholds.
         for end in [&[1][..], &[2], &[2, 0], &[2, 0, 0], &[2, 0, 4], &[2, 0, 3, 0]] {
             let bytes = [&majority[..], end].concat();
             assert!(SystemCommand::decode(&bytes).is_err(), "{end:?}");

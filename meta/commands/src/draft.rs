@@ -73,7 +73,7 @@ impl<'a> Draft<'a> {
         Draft { time_ns, view, changes: BTreeMap::new() }
     }
 
-    /// The changes as operations, in key order, without those that change nothing.
+    /// Converts the pending changes to operations in key order, omitting no-op changes.
     pub(crate) fn into_operations(self) -> Result<Vec<Operation>, SystemFault> {
         let mut operations = Vec::with_capacity(self.changes.len());
         for (key, value) in self.changes {

@@ -13,13 +13,13 @@ pub const FIRST_REPLICA_ID: u64 = 1000;
 pub const PUBLIC_ID_MAX: u64 = i64::MAX as u64;
 /// The number of a cluster's first trust bundle.
 pub const FIRST_BUNDLE: u64 = 1;
-/// Prefix of the vaults that wait for their first block, or for their shard to seal them.
+/// Key prefix of the vaults that wait for their shard to create their genesis block or to seal them.
 pub const PENDING_PREFIX: &str = "pending/";
-/// Prefix of the shards ordered by their number of vaults, then by id.
+/// Key prefix of the index that orders shards by vault count, then by ID.
 pub const SHARD_BY_LOAD_PREFIX: &str = "shard-by-load/";
-/// Key of the setting: replicas per shard, as long as there are enough nodes.
+/// Key of the replication factor setting.
 pub const REPLICATION_FACTOR_KEY: &str = "setting/replication-factor";
-/// Key of the setting: data shards made at bootstrap.
+/// Key of the setting with the number of data shards to create at bootstrap.
 pub const DATA_SHARDS_KEY: &str = "setting/data-shards";
 
 pub(crate) const NODE_SEQUENCE: &str = "node";
@@ -59,12 +59,12 @@ pub fn shard_vaults_key(shard: ShardId) -> String {
     format!("shard-vaults/{shard}")
 }
 
-/// Key of a shard among the shards ordered by load: padded, so that text order is number order.
+/// Key of a shard in the load index. The numbers are zero-padded, so that keys sort numerically.
 pub fn shard_by_load_key(vaults: u64, shard: ShardId) -> String {
     format!("{SHARD_BY_LOAD_PREFIX}{vaults:020}/{:020}", shard.0)
 }
 
-/// Key of the search for vaults of a shard that is to be removed.
+/// Key of the progress record of the scan that checks that a closing shard has no vaults.
 pub fn closing_key(shard: ShardId) -> String {
     format!("closing/{shard}")
 }
@@ -113,7 +113,7 @@ impl SystemEntity for ShardVaultsEntity {
     ledger_proof::fields!(vaults);
 }
 
-/// A shard's position in the order by load. The order is in its key.
+/// An entry of the index that orders shards by vault count. The count is encoded in its key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ShardByLoadEntity {
     /// ID of the shard.
@@ -126,7 +126,7 @@ impl SystemEntity for ShardByLoadEntity {
     ledger_proof::fields!(shard);
 }
 
-/// Records that a namespace or a vault was deleted. Stays forever, as its id does.
+/// Records that a namespace or a vault was deleted. The record is permanent, because IDs are never reused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DeletionEntity {
     /// When the deletion was requested, Unix nanoseconds.

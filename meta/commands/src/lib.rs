@@ -60,7 +60,7 @@ use result::PlanError;
 /// Defines the kinds of `_system` commands from rows `number => type`. The types are [`MetadataCommand`]s.
 macro_rules! system_command_table {
     ($($(#[$doc:meta])* $code:literal => $command:ident,)+) => {
-        /// A change of `_system`.
+        /// A command that changes the cluster metadata in `_system`.
         #[derive(Clone, PartialEq, Eq, Debug)]
         pub enum SystemCommand {
             $($(#[$doc])* $command($command),)+
@@ -183,7 +183,7 @@ system_command_table! {
     30 => CreateNamespaceAs,
     /// Renames a namespace.
     31 => RenameNamespace,
-    /// Assigns a shard to a vault of a snapshot, under the id that it had.
+    /// Assigns a shard to a vault that is restored from a snapshot, keeping its original ID.
     32 => RestoreVault,
     /// Removes lost nodes, and recovers the shards that lost their quorum with them.
     33 => RecoverQuorum,
@@ -216,7 +216,7 @@ pub fn plan(body: &[u8], time_ns: u64, view: &dyn EntityView) -> Result<CommandP
         Err(PlanError::Fault(fault)) => return Err(fault),
     };
     if operations.len() > OPERATIONS_MAX {
-        // No replica could decode the transaction again.
+        // A transaction over the size limits could not be decoded by any replica.
         let rejection = SystemRejection::TooManyChanges { max: OPERATIONS_MAX as u64 };
         return Ok(CommandPlan {
             operations: Vec::new(),

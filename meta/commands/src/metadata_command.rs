@@ -18,7 +18,8 @@ pub(crate) type Reply = Result<SystemResult, PlanError>;
 
 /// A kind of metadata command.
 pub(crate) trait MetadataCommand: Sized {
-    /// The lowest feature level of a cluster in which it may be proposed: for a new kind, the one introduced with it.
+    /// The lowest cluster feature level at which the command may be proposed. A new command uses the level introduced
+    /// with it.
     const FIRST_LEVEL: u16 = FEATURE_LEVEL_MIN;
     /// The command adds non-essential persistent data, and therefore needs free disk space on the voters.
     const ADDS_DATA: bool = false;

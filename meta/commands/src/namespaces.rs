@@ -24,7 +24,7 @@ use crate::vaults::{Retention, begin_deletion, place};
 pub struct CreateNamespace {
     /// The namespace's name, unique in the cluster.
     pub name: String,
-    /// The data shard of its own entities; one with few vaults if `None`.
+    /// The data shard for the namespace's vault 0; `None` selects a shard with few vaults.
     pub shard: Option<ShardId>,
 }
 
@@ -150,7 +150,7 @@ impl MetadataCommand for RenameNamespace {
     }
 }
 
-/// Vaults of a namespace are counted up to this many.
+/// Upper limit when counting the live vaults of a namespace.
 pub const LIVE_VAULTS_COUNTED_MAX: u64 = 10_000;
 
 /// Deletes a namespace that has no vaults, together with its own entities. Vaults that clients use must be deleted

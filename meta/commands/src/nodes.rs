@@ -285,7 +285,7 @@ impl MetadataCommand for RaiseFeatureLevel {
         let cluster: ClusterEntity = draft.expect(CLUSTER_KEY)?;
         let level = u32::from(self.level);
         if level <= cluster.feature_level {
-            // A retry, or a later command was applied first.
+            // The level is already reached: this is a retry, or a later command was applied first.
             return Ok(SystemResult::FeatureLevelRaised { level: cluster.feature_level });
         }
         let mut members = draft.nodes()?;

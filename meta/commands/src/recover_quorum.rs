@@ -106,7 +106,7 @@ impl MetadataCommand for RecoverQuorum {
                 (Some(_), true) => return Err(SystemRejection::MajorityAlive { shard }.into()),
                 (Some(keeper), false) => {
                     check_survivor(&entity, *keeper, &members, draft)?;
-                    self.keep(entity, keeper.replica_id, log_epoch, draft)?;
+                    self.keep_only_survivor(entity, keeper.replica_id, log_epoch, draft)?;
                 }
             }
         }
@@ -117,8 +117,8 @@ impl MetadataCommand for RecoverQuorum {
 }
 
 impl RecoverQuorum {
-    /// Makes the replica the only one of its shard. The others get tombstones, as if they had left.
-    fn keep(
+    /// Makes the surviving replica the shard's only member, and writes tombstones for all other replicas.
+    fn keep_only_survivor(
         &self,
         mut entity: ShardEntity,
         replica_id: ReplicaId,
@@ -184,7 +184,7 @@ fn has_majority(entity: &ShardEntity, members: &BTreeSet<NodeId>) -> bool {
     entity.voter_sets().iter().all(|set| count(set) > set.len() / 2)
 }
 
-/// A log epoch later than that of every vault, and than those that earlier recoveries have not recorded for theirs yet.
+/// Returns a log epoch above that of every vault and of every unfinished quorum recovery.
 fn next_log_epoch(draft: &Draft<'_>) -> Result<u64, SystemFault> {
     let mut latest = 0;
     draft.each("vault/", |vault: VaultEntity| {
@@ -238,7 +238,7 @@ impl MetadataCommand for ReopenVaults {
         let shard = self.shard;
         let done = Ok(SystemResult::VaultsReopened { shard });
         let Some(recovery) = draft.get::<RecoveryEntity>(&recovery_key(shard))? else {
-            // Sent twice, by a leader that did not receive the first result.
+            // This is a retry by a leader that did not receive the first result.
             return done;
         };
         // A vault that the shard has yet to adopt would be counted as lost.

@@ -57,7 +57,7 @@ pub enum RelocationStep {
 }
 
 impl RelocationEntity {
-    /// The shard on whose nodes the replicas of the transit shard belong now.
+    /// Returns the shard that the transit shard must currently be co-located with.
     pub fn neighbor(&self, view: &dyn EntityView) -> Result<ShardId, SystemFault> {
         let waiting = self.vaults_of(self.source, &Draft::new(view, 0))?;
         Ok(if waiting.is_empty() { self.target } else { self.source })

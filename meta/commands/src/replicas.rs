@@ -128,7 +128,7 @@ fn add_learner(
     draft: &mut Draft<'_>,
 ) -> Result<ReplicaId, SystemFault> {
     let replica_id = ReplicaId(draft.draw(REPLICA_ID_SEQUENCE)?);
-    // Assigned last, so it comes last in the order of replica IDs.
+    // The new replica has the highest ID, so appending it keeps the list sorted.
     entity.replicas.push(ShardReplica {
         node,
         replica_id,
@@ -180,7 +180,7 @@ fn read_numbers(reader: &mut Reader<'_>, field: &'static str) -> Result<Vec<u64>
 pub struct FinishChange {
     /// Shard whose membership change has completed.
     pub shard: ShardId,
-    /// The epoch of the entity that the shard was found to match.
+    /// The shard epoch of the completed membership change.
     pub epoch: u64,
 }
 

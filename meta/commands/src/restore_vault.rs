@@ -77,7 +77,7 @@ impl MetadataCommand for RestoreVault {
         // be restored.
         let too_high = SystemRejection::LogEpochTooHigh { log_epoch: self.log_epoch };
         reject_if(self.log_epoch > draft.time_ns, too_high)?;
-        self.see_to_namespace(draft)?;
+        self.ensure_namespace(draft)?;
         place(vault, None, self.retention, draft)?;
         // Two restores of one snapshot must not share an epoch, because their logs diverge.
         let entity: VaultEntity = draft.expect(&vault_key(vault))?;
@@ -90,14 +90,14 @@ impl MetadataCommand for RestoreVault {
         let entity = VaultEntity { state: VaultState::Active, log_epoch, ..entity };
         draft.put(vault_key(vault), &entity);
         // A client-chosen vault ID may be far above the counter; ID allocation skips IDs that are in use.
-        raise(draft, &vault_sequence(vault.namespace), self.next_vault)?;
+        advance_counter(draft, &vault_sequence(vault.namespace), self.next_vault)?;
         Ok(SystemResult::VaultToRestore { vault, log_epoch, created: true })
     }
 }
 
 impl RestoreVault {
-    /// Checks that the namespace is the one of the snapshot, and creates it for its vault 0.
-    fn see_to_namespace(&self, draft: &mut Draft<'_>) -> Result<(), PlanError> {
+    /// Checks that the namespace matches the snapshot, or creates it when its vault 0 is restored.
+    fn ensure_namespace(&self, draft: &mut Draft<'_>) -> Result<(), PlanError> {
         let namespace = self.vault.namespace;
         let named = draft.get::<NamespaceNameEntity>(&namespace_name_key(&self.name))?;
         if let Some(NamespaceNameEntity { id }) = named.filter(|named| named.id != namespace) {
@@ -112,13 +112,17 @@ impl RestoreVault {
         let is_first = self.vault.vault == VaultId(0);
         reject_if(!is_first, SystemRejection::UnknownNamespace { namespace })?;
         draft.add_namespace(namespace, &self.name);
-        raise(draft, NAMESPACE_SEQUENCE, self.next_namespace.max(namespace.0.saturating_add(1)))?;
+        advance_counter(
+            draft,
+            NAMESPACE_SEQUENCE,
+            self.next_namespace.max(namespace.0.saturating_add(1)),
+        )?;
         Ok(())
     }
 }
 
 /// Advances a counter to at least `next`.
-fn raise(draft: &mut Draft<'_>, counter: &str, next: u64) -> Result<(), SystemFault> {
+fn advance_counter(draft: &mut Draft<'_>, counter: &str, next: u64) -> Result<(), SystemFault> {
     let key = sequence_key(counter);
     let current: SequenceEntity = draft.expect(&key)?;
     draft.put(key, &SequenceEntity { next: current.next.max(next) });

@@ -18,7 +18,7 @@ pub enum SystemResult {
         /// True if the node was not registered before.
         created: bool,
     },
-    /// The shards exist.
+    /// The data shards were created, or already existed.
     ShardsReady {
         /// Current number of data shards; fewer than requested if one command may not create that many.
         data_shards: u64,
@@ -33,7 +33,7 @@ pub enum SystemResult {
         /// Owner epoch of the namespace's vault 0.
         owner_epoch: OwnerEpoch,
     },
-    /// The namespace has this name, given by this command or an earlier one.
+    /// The namespace was renamed, by this command or an earlier one.
     NamespaceRenamed { namespace: NamespaceId },
     /// The vault is assigned to a shard.
     VaultPlaced {
@@ -80,7 +80,7 @@ pub enum SystemResult {
     ReplicasChanged { shard: ShardId, epoch: u64 },
     /// The listed tombstones of the node are removed.
     TombstonesRemoved { node: NodeId },
-    /// The bundle link is stored, this one or an earlier one.
+    /// The trust bundle link was stored, by this command or an earlier one.
     BundleLinkStored { sequence: u64 },
     /// The cluster has this feature level, raised by this command or an earlier one.
     FeatureLevelRaised { level: u32 },
@@ -88,13 +88,13 @@ pub enum SystemResult {
     NodeStateSet,
     /// The node is removed, by this command or an earlier one.
     NodeRetired { node: NodeId },
-    /// The cluster has this replication factor.
+    /// The cluster's replication factor was set.
     ReplicationFactorSet { factor: u8 },
     /// A grant was set or removed.
     GrantsChanged,
     /// Authorization is enabled or disabled.
     AccessModeSet { is_closed: bool },
-    /// There is an empty shard on the same nodes.
+    /// An empty sibling shard exists on the same nodes as the requested shard.
     SiblingReady {
         shard: ShardId,
         /// True if this command created the shard.
@@ -240,7 +240,7 @@ pub enum SystemRejection {
     /// There is no such ownership transfer, or it has different vaults.
     #[error("no matching ownership transfer with ID {id}")]
     NoVaultMove { id: u64 },
-    /// The vaults of the transfer may have no owner yet.
+    /// The ownership transfer is not decided yet, so its record must be kept.
     #[error("ownership transfer {id} is not decided yet")]
     VaultMoveUndecided { id: u64 },
     #[error("shard {shard} still has vault {vault}")]
@@ -255,7 +255,7 @@ pub enum SystemRejection {
     /// The maximum number of relocations is in progress. Retryable.
     #[error("too many vault moves in progress (limit {max}); retry later")]
     TooManyRelocations { max: u64 },
-    /// There is no such trust bundle, or it is the first, which nothing proves.
+    /// The trust bundle does not exist, or is the first bundle, which has no link.
     #[error("trust bundle {sequence} does not exist or needs no link proof")]
     UnknownBundle { sequence: u64 },
     #[error("no active node would remain to hold replicas")]
@@ -289,17 +289,17 @@ pub enum SystemFault {
     Entity { key: String, source: DecodeError },
     #[error("metadata entity {key} is missing")]
     Missing { key: String },
-    /// No sequence of commands gets there, so the stored value is corrupt.
+    /// A counter overflowed. No sequence of commands can cause this, so the stored value is corrupt.
     #[error("{counter} overflows in a metadata entity")]
     Overflow { counter: &'static str },
 }
 
-/// The next value of a stored counter.
+/// Increments a stored counter. Fails on overflow.
 pub(crate) fn increment(value: u64, counter: &'static str) -> Result<u64, SystemFault> {
     value.checked_add(1).ok_or(SystemFault::Overflow { counter })
 }
 
-/// Why the plan of a command ends early.
+/// Why planning a command failed.
 #[derive(Debug, Error)]
 pub(crate) enum PlanError {
     /// The command is rejected.

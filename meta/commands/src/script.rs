@@ -1,4 +1,4 @@
-//! Tests as scripts: one command per line, with its result after the arrow.
+//! Script-based test harness: each line holds one command, followed by an arrow and the expected result.
 
 mod access;
 
@@ -142,7 +142,7 @@ impl Script {
         }
     }
 
-    /// An entity as text.
+    /// Formats the entity with this key.
     fn show(&self, key: &str) -> String {
         let Some(value) = self.entities.get(key) else { return "none".to_owned() };
         let kind = key.split('/').next().unwrap_or_default();
@@ -217,7 +217,7 @@ impl Script {
     }
 }
 
-/// The words of a step, and its options `name=value`.
+/// A parsed script step: its positional arguments and its `name=value` options.
 struct Step<'a> {
     words: Vec<&'a str>,
     options: Vec<&'a str>,
@@ -238,7 +238,7 @@ impl<'a> Step<'a> {
     }
 }
 
-/// The command that a step stands for.
+/// Parses a script step into a command.
 pub(crate) fn parse_command(step: &str) -> SystemCommand {
     let step = Step::new(step);
     let (option, number) = (|name| step.option(name), |name| step.number(name));
@@ -291,7 +291,7 @@ pub(crate) fn parse_command(step: &str) -> SystemCommand {
     }
 }
 
-/// Commands about nodes and members of shards.
+/// Parses the node and shard membership commands.
 fn parse_members(step: &Step<'_>) -> Option<SystemCommand> {
     let (option, number) = (|name| step.option(name), |name| step.number(name));
     Some(match step.words[..] {
@@ -343,7 +343,7 @@ fn parse_members(step: &Step<'_>) -> Option<SystemCommand> {
     })
 }
 
-/// Commands that move vaults between shards.
+/// Parses the commands that move vaults between shards.
 fn parse_vault_move(step: &Step<'_>) -> SystemCommand {
     let (option, number) = (|name| step.option(name), |name| step.number(name));
     match step.words[..] {
@@ -407,7 +407,7 @@ fn restore(vault: &str, name: &str, step: &Step<'_>) -> SystemCommand {
     })
 }
 
-/// The number that a word stands for.
+/// Parses a numeric argument of a script step.
 fn parse<T: FromStr<Err: Debug>>(word: &str) -> T {
     word.parse().expect("a number")
 }

@@ -52,7 +52,7 @@ impl MetadataCommand for CreateShards {
         let mut created = Vec::new();
         for _ in 0..missing {
             let nodes = placement.choose(usize::from(self.replication_factor));
-            let id = found_shard(&nodes, draft)?;
+            let id = create_shard(&nodes, draft)?;
             draft.add_shard_load(id);
             created.push(id);
         }
@@ -90,8 +90,8 @@ impl Placement {
         Placement { nodes, replicas }
     }
 
-    /// Takes up to `count` nodes for one shard, ascending: zones that the shard does not use yet first, then the nodes
-    /// with the fewest replicas, then the lowest numbers.
+    /// Picks up to `count` nodes for one shard, in ascending order. Prefers zones that the shard does not use yet, then
+    /// nodes with the fewest replicas, then low node IDs.
     fn choose(&mut self, count: usize) -> Vec<NodeId> {
         let mut chosen: BTreeSet<NodeId> = BTreeSet::new();
         let mut zones: BTreeSet<&str> = BTreeSet::new();
@@ -164,11 +164,11 @@ pub(crate) fn create_beside(
         let is_removed = draft.expect::<NodeEntity>(&node_key(node))?.state == NodeState::Removed;
         reject_if(is_removed, SystemRejection::NodeNotActive { node })?;
     }
-    found_shard(&nodes, draft)
+    create_shard(&nodes, draft)
 }
 
 /// Creates a shard with a replica on each of these nodes.
-fn found_shard(nodes: &[NodeId], draft: &mut Draft<'_>) -> Result<ShardId, PlanError> {
+fn create_shard(nodes: &[NodeId], draft: &mut Draft<'_>) -> Result<ShardId, PlanError> {
     let id = ShardId(draft.draw(SHARD_SEQUENCE)?);
     reject_if(id.0 > u64::from(u32::MAX), SystemRejection::IdsExhausted)?;
     let mut replicas = Vec::with_capacity(nodes.len());
@@ -234,7 +234,7 @@ impl MetadataCommand for CloseShard {
         let awaits_vaults =
             relocations.iter().any(|one| [one.transit, one.target].contains(&shard));
         reject_if(awaits_vaults, SystemRejection::ShardRelocates { shard })?;
-        // `_system` and this one.
+        // The last data shard cannot be closed. The count includes `_system`.
         reject_if(shards.len() <= 2, SystemRejection::LastShard { shard })?;
         let after = draft.get::<ClosingEntity>(&closing_key(shard))?.map(|search| search.after);
         match draft.find_vault(after, VAULTS_PER_STEP, |entity| entity.shard == shard)? {

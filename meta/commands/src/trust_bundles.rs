@@ -75,7 +75,7 @@ impl MetadataCommand for StoreBundleLink {
 
     fn plan(&self, draft: &mut Draft<'_>) -> Reply {
         let sequence = self.sequence;
-        // Clients start with the first bundle; nothing proves it.
+        // The first trust bundle is the clients' root of trust and has no link.
         if sequence <= FIRST_BUNDLE || draft.get_bytes(&bundle_key(sequence))?.is_none() {
             return Err(SystemRejection::UnknownBundle { sequence }.into());
         }

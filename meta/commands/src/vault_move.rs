@@ -345,7 +345,7 @@ impl MetadataCommand for DecideVaultMove {
                 }
                 Some(_) => return Err(SystemRejection::NoVaultMove { id }.into()),
             };
-            give(&record, draft)?;
+            assign_owners(&record, draft)?;
         }
         let owner = match record.decision {
             VaultMoveDecision::Target(_) => record.target,
@@ -364,7 +364,7 @@ pub(crate) fn abort_undecided_transfers(
         let is_concerned = shards(record.source) || shards(record.target);
         if is_concerned && record.decision == VaultMoveDecision::Open {
             record.decision = VaultMoveDecision::Source;
-            give(&record, draft)?;
+            assign_owners(&record, draft)?;
         }
     }
     Ok(())
@@ -372,7 +372,7 @@ pub(crate) fn abort_undecided_transfers(
 
 /// Applies a decision: assigns each vault its next owner and epoch.
 #[expect(clippy::expect_used, reason = "both callers have just set the decision")]
-fn give(record: &VaultMoveEntity, draft: &mut Draft<'_>) -> Result<(), SystemFault> {
+fn assign_owners(record: &VaultMoveEntity, draft: &mut Draft<'_>) -> Result<(), SystemFault> {
     let source = record.source;
     for moving in &record.vaults {
         let (shard, owner_epoch) = record.next_owner(moving).expect("it is decided");
@@ -408,7 +408,7 @@ impl MetadataCommand for EndVaultMove {
         let (id, key) = (self.id, vault_move_key(self.source));
         let record = draft.get::<VaultMoveEntity>(&key)?.filter(|record| record.id == id);
         match record.map(|record| record.decision) {
-            // The move's vaults may be released already.
+            // The source may already have released the vaults, so the record must stay until the move is decided.
             Some(VaultMoveDecision::Open) => {
                 return Err(SystemRejection::VaultMoveUndecided { id }.into());
             }

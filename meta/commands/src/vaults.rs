@@ -271,7 +271,7 @@ impl MetadataCommand for FinishDeleteVault {
     }
 }
 
-/// Finishes the deletion of the namespace whose own entities are sealed.
+/// Completes a namespace's deletion after its vault 0 has been sealed.
 fn end_namespace(own: VaultRef, draft: &mut Draft<'_>) -> Result<(), SystemFault> {
     let key = namespace_key(own.namespace);
     let entity: NamespaceEntity = draft.expect(&key)?;

@@ -62,7 +62,7 @@ fn work(entity: &ShardEntity, status: &ReplicaStatus, is_link_stored: bool) -> O
     step.map(Work::Step).or(entity.is_changing().then_some(Work::Wait))
 }
 
-/// The work towards this entity, and the first trust bundle without a link.
+/// Returns the membership work needed to match the shard entity, and the first trust bundle without a link.
 fn observe(
     node: &dyn NodeView,
     entity: &ShardEntity,
@@ -84,7 +84,7 @@ pub(super) fn reconcile(cx: &mut Context<'_>, shard: ShardId) -> Poll<Outcome> {
         if !confirm_cached(cx, shard_key(shard), entity.encode())? {
             return Ok(Err("failed to confirm the shard's members with _system".to_owned()));
         }
-        // The confirmation may have taken a while.
+        // Check the state again, because it may have changed while waiting for the confirmation.
         let is_current = |node: &dyn NodeView| {
             cached(node).as_ref() == Some(&entity) && observe(node, &entity) == Ok(observed)
         };
@@ -149,7 +149,7 @@ fn finish(cx: &mut Context<'_>, finish: FinishChange) -> Poll<Result<(), String>
     await_change(cx, revision).map(Ok)
 }
 
-/// The shard as its leader sees it.
+/// Builds the leader's view of the shard from its replica status.
 fn view(status: &ReplicaStatus) -> ShardView {
     let ids = |list: &[u64]| list.iter().copied().map(ReplicaId).collect();
     ShardView {

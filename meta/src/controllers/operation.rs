@@ -143,7 +143,7 @@ impl Context<'_> {
         }
     }
 
-    /// Waits for this long.
+    /// Waits for the given duration.
     pub fn sleep(&mut self, duration: Duration) -> Poll<()> {
         let until = self.now().saturating_add(duration);
         if self.now >= until { Ok(()) } else { Err(self.wake_at(until)) }

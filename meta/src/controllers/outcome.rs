@@ -8,10 +8,10 @@ pub type Outcome = Result<Requeue, String>;
 /// When a subject is reconciled again after a successful attempt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Requeue {
-    /// Only when a scan finds new work.
+    /// Reconcile again only when a scan finds new work.
     No,
-    /// Immediately.
+    /// Reconcile again immediately.
     Now,
-    /// After this delay, because the subject waits for the given reason.
+    /// Reconcile again after this delay. The string is the reason for the wait.
     After(Duration, &'static str),
 }

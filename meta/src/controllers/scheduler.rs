@@ -27,7 +27,7 @@ const RESCAN_INTERVAL: Duration = Duration::from_secs(10);
 /// A subject whose last attempt did not finish its work.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Waiting {
-    /// What is waiting.
+    /// The subject with unfinished work.
     pub subject: Subject,
     /// Why the last attempt failed, or what it waits for.
     pub reason: String,

@@ -158,7 +158,7 @@ impl Subject {
 
     pub(super) fn backoff(self) -> Backoff {
         let (initial_ms, max_ms) = match self {
-            // The vaults accept no writes meanwhile.
+            // Retry quickly, because the vaults reject writes during a move.
             Subject::VaultMove(_) => (10, 100),
             // Each attempt reads all vault rows, and the remaining work may need an operator.
             Subject::QuorumRecovery(_) => (100, 2_000),

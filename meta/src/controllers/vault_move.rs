@@ -55,7 +55,7 @@ pub(super) fn reconcile(cx: &mut Context<'_>, source: ShardId) -> Poll<Outcome> 
             try_ok!(cx.scope(|cx| decide(cx, &record))?);
             continue;
         }
-        // The record must stay until then, because nothing else would retry a missing adoption.
+        // Keep the move's record until the adoption is confirmed, because nothing else would retry a missing adoption.
         if !cx.scope(|cx| adopt(cx, &record))? {
             return Ok(Err("no quorum has confirmed the adoption of the vaults".to_owned()));
         }

@@ -113,7 +113,7 @@ fn replacement_is_not_planned_without_successor_node() {
     let twice =
         [others(), vec![gone(), node(4, "c", NodeState::Removed), node(5, "c", NodeState::Active)]];
     assert_eq!(plan(&twice.concat()), ["1: 1012 -> 5"]);
-    // The node with the removed node's name already has a replica.
+    // The removed node's successor, which has the same name, already has a replica.
     let shards = [shard(1, &[1, 2, 3, 4])];
     let nodes = [others(), vec![gone(), node(4, "c", NodeState::Active)]].concat();
     assert_eq!(plan_replacements(&nodes, &arcs(&shards)), []);
@@ -188,7 +188,7 @@ fn step_records_epoch_first_and_ignores_lower_epoch() {
     let add = Step::AddLearner(ReplicaId(2000), NodeId(4));
     assert_eq!(next_step(&entity, &at(2), false), Some(add));
     assert_eq!(next_step(&entity, &at(3), false), None, "the replica may be buried by now");
-    // Only leaving a joint configuration is always right.
+    // Leaving a joint configuration is the only step that is safe at any epoch.
     let mut inside = at(3);
     inside.voters_outgoing = ids(&[1010, 1011, 1012]);
     assert_eq!(next_step(&entity, &inside, false), Some(Step::LeaveJoint));

@@ -118,7 +118,7 @@ impl Draft<'_> {
     /// Finds the replica on `source` whose move to the least loaded possible target improves the balance most.
     fn find_move(&self, measure: Measure, source: usize) -> Option<(usize, usize)> {
         let load = self.layout.load(source, measure);
-        // Otherwise shards of very different sizes would be moved around to close tiny gaps.
+        // Tolerate a gap of one average shard, or shards of very different sizes would be moved to close tiny gaps.
         let usual_shard = match measure {
             Measure::Bytes => load / (self.layout.nodes[source].shards.len() as u64).max(1),
             Measure::Writes => 0,
@@ -143,7 +143,7 @@ impl Draft<'_> {
                     self.keeps_bytes_even(*shard, source, target, least, most)
                 })
             });
-            // A shard of half the gap balances the two nodes best.
+            // Moving a shard whose load is half the gap balances the two nodes best.
             let rank =
                 |shard: &usize| ((self.layout.weight(*shard, measure) * 2).abs_diff(gap), *shard);
             if let Some(shard) = movable.min_by_key(rank) {

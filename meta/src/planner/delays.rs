@@ -34,7 +34,7 @@ pub(super) fn find_waits(
     waits
 }
 
-/// A wait that ends when `elapsed` reaches `timeout`; `None` if it has.
+/// Returns a wait that ends when `elapsed` reaches `timeout`; `None` if the timeout has already expired.
 fn timer(
     view: &ClusterView<'_>,
     reason: WaitReason,

@@ -117,7 +117,7 @@ fn check_factor(layout: &Layout, factor: usize) -> Result<(), PlanBlocker> {
     }
     let Threshold::Fixed(threshold) = layout.threshold else { return Ok(()) };
     let threshold = usize::from(threshold);
-    // With more voters, a fixed threshold gives a weaker guarantee. With too few, it cannot be reached.
+    // Adding voters would weaken a fixed signature threshold, and removing too many would make it unreachable.
     let changed = layout.shards.iter().find(|shard| {
         shard.id != ShardId::SYSTEM && (shard.voters.len() < factor || factor < threshold)
     });

@@ -14,11 +14,11 @@ use super::departures::SHUTDOWN_GRACE;
 use super::wait::{Absence, Wait, WaitReason};
 use super::{ClusterView, REPORT_TIMEOUT};
 
-/// A partition is suspected if several nodes are unresponsive, and they are more than one in this many.
+/// A network partition is suspected if several nodes are unresponsive and their share exceeds 1 / `NODES_PER_LOSS`.
 const NODES_PER_LOSS: usize = 5;
-/// The timeout is multiplied by this if a partition is suspected.
+/// Multiplier for the node-lost timeout while a network partition is suspected.
 const PARTITION_FACTOR: u32 = 4;
-/// The timeout is divided by this for a node that announced its shutdown, which rules out a partition.
+/// Divisor for the node-lost timeout if the node announced its shutdown, which rules out a partition.
 const SHUTDOWN_DIVISOR: u32 = 3;
 /// The timeout for a node whose loss an operator has confirmed.
 pub(super) const CONFIRMED_LOST_AFTER: Duration = Duration::from_secs(30);

@@ -32,7 +32,7 @@ pub(super) const LOAD_COOLDOWN: Duration = Duration::from_secs(600);
 pub(super) const INCOMING_PER_NODE_MAX: usize = 2;
 /// Fixed cost of a replica, for its share of the Raft log. It also makes empty shards spread by count.
 pub(super) const LOG_BYTES: u64 = 64 << 20;
-/// After a replica is added, the disk size divided by this must remain free.
+/// Divisor of the disk size that gives the space which must remain free after a replica is added.
 const DISK_RESERVE_PART: u64 = 10;
 /// Upper bound for the space that must remain free.
 const DISK_RESERVE_BYTES_MAX: u64 = 8 << 30;
@@ -114,11 +114,11 @@ pub(super) struct ShardLayout {
 }
 
 impl ShardLayout {
-    /// The votes for the next trust bundle if the change of `_system` in progress gives up the learners in `remove`.
-    /// The current bundle already names them, and a quorum of its voters must sign the next one.
+    /// Counts the votes for the next trust bundle if the ongoing membership change of `_system` abandons the learners
+    /// in `remove`. The current bundle already lists those learners, and a quorum of its voters must sign the next one.
     fn endorsing_votes(&self, remove: &[usize]) -> Votes {
         let established = self.voters.iter().filter(|voter| !voter.is_incoming).count();
-        // Learners that replaced earlier ones cannot sign for the bundles before them, which may still lack links.
+        // Replacement learners cannot sign for earlier trust bundles, which may still lack links.
         let has_given_up = self.leaving.len() + established > self.old_votes.all;
         let staying = self.voters.iter().filter(|voter| !remove.contains(&voter.node));
         let signing = staying.filter(|voter| !(has_given_up && voter.is_incoming));
@@ -355,7 +355,7 @@ impl Layout {
         let least = odd_up_to(least.min(active));
         match self.threshold {
             Threshold::Majority => (least, most),
-            // With more voters, a fixed threshold gives a weaker guarantee. With too few, it cannot be reached.
+            // Adding voters would weaken a fixed signature threshold, and removing too many would make it unreachable.
             Threshold::Fixed(count) => (least.min(voters), most.max(usize::from(count) | 1)),
         }
     }

@@ -173,7 +173,7 @@ impl LeaderChoice<'_> {
         let mut position = 0;
         while let Some(&node) = reached.get(position) {
             position += 1;
-            for (target, shard) in self.ways_from(node) {
+            for (target, shard) in self.transfer_edges(node) {
                 let is_known = ways.contains_key(&target) || exhausted.contains(&target);
                 if target != source && !is_known {
                     ways.insert(target, (node, shard));
@@ -196,7 +196,7 @@ impl LeaderChoice<'_> {
     }
 
     /// The transfer targets that are reachable from `node`, each with the first shard that allows the transfer.
-    fn ways_from(&self, node: usize) -> Vec<(usize, usize)> {
+    fn transfer_edges(&self, node: usize) -> Vec<(usize, usize)> {
         let shards = self.layout.nodes[node].shards.iter().copied();
         let led = shards.filter(|shard| self.leaders[*shard] == Some(node));
         let ways = led.flat_map(|shard| self.targets(shard).map(move |target| (target, shard)));
@@ -214,13 +214,13 @@ impl LeaderChoice<'_> {
             let mut sources: Vec<usize> = (0..self.counts.len()).collect();
             sources.sort_unstable_by_key(|node| (Reverse(self.writes[*node]), *node));
             for source in sources {
-                is_moving |= self.give_writes_away(source);
+                is_moving |= self.shed_write_load(source);
             }
         }
     }
 
     /// Returns true if a leader was moved off `source`. Each move lowers the sum of squares.
-    fn give_writes_away(&mut self, source: usize) -> bool {
+    fn shed_write_load(&mut self, source: usize) -> bool {
         let shards = &self.layout.shards;
         let is_meant = |shard: &usize| {
             self.leaders[*shard] == Some(source)

@@ -182,8 +182,7 @@ impl ReportTable {
         let is_pause = |since: Duration| now.saturating_sub(since) > REPORT_TIMEOUT;
         let steady_since = match self.nodes.get(&node) {
             Some(record) if !is_pause(record.last_contact_at) => record.steady_since,
-            // Nodes that were up all along become steady together, regardless of the order of their first reports to a
-            // new table.
+            // Nodes that were already up become steady at the same time, whichever reports first to the new table.
             None if !is_pause(self.began_at) => self.began_at,
             _ => now,
         };
@@ -351,7 +350,7 @@ mod tests {
         leads(&mut table, 3, 3, u64::MAX);
         follows(&mut table, 3, 3, 3);
         assert_eq!(leader(&table, 3), Some(1), "nobody else follows it");
-        // A real leader change.
+        // Leadership actually changes.
         follows(&mut table, 5, 1, 2);
         leads(&mut table, 6, 2, 8);
         assert_eq!(leader(&table, 6), Some(2));

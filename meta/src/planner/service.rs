@@ -258,8 +258,8 @@ impl Planner {
         Some(ClusterSnapshot { now, metadata, reports, settings, term, shutdowns })
     }
 
-    /// Adopts the plan of a snapshot, and returns what must be executed. Nothing is, if the term has ended since, or
-    /// if live nodes may not have reported to this leader yet.
+    /// Accepts a plan and returns the actions to execute. Returns no actions if the term has ended since the snapshot,
+    /// or if live nodes may not have reported to this leader yet.
     pub fn commit(&mut self, snapshot: &ClusterSnapshot, plan: Plan) -> PlannerActions {
         let leadership = self.leadership.as_mut().filter(|known| known.term == snapshot.term);
         let Some(leadership) = leadership.filter(|_| snapshot.is_settled()) else {

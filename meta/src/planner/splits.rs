@@ -55,7 +55,10 @@ pub(super) fn find_split(
         return None;
     }
     let search = SplitSearch::new(view, layout, leaders);
-    let hot = layout.shards.iter().filter(|shard| shard.writes >= least && search.helps(shard));
+    let hot = layout
+        .shards
+        .iter()
+        .filter(|shard| shard.writes >= least && search.is_worth_splitting(shard));
     let hottest = hot.max_by_key(|shard| (shard.writes, Reverse(shard.id)))?;
     Some(view.reports.load(hottest.id))
 }
@@ -88,7 +91,7 @@ impl<'a> SplitSearch<'a> {
     }
 
     /// True if the shard is hot, and leading part of it elsewhere would clearly reduce the load of the busiest node.
-    fn helps(&self, shard: &ShardLayout) -> bool {
+    fn is_worth_splitting(&self, shard: &ShardLayout) -> bool {
         let leader = shard.leader.map(|leader| self.layout.nodes[leader].id);
         let stays = self.leaders.get(&shard.id).map(|voter| voter.node) == leader;
         let Some(leader) = leader.filter(|_| stays && is_quiet(shard)) else { return false };

@@ -155,7 +155,7 @@ impl Cluster {
         self.elect();
         let nodes: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
         while self.now < end {
-            // Nothing changes in between, so a report without loads is enough.
+            // Loads do not change during the wait, so intermediate reports can omit them.
             let is_short = self.now > begin && self.now + REPORT_TIMEOUT < end;
             self.now = (self.now + REPORT_TIMEOUT).min(end);
             for node in nodes.iter().filter(|node| !self.down.contains(node)) {

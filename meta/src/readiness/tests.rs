@@ -137,7 +137,7 @@ fn readiness_times_out_for_missing_replica() {
     }
     cluster.snapshot_bytes += 1;
     assert_eq!(cluster.report(now), (2, false));
-    // One replica that completes shows that the other may complete, too.
+    // One replica catching up counts as progress and extends the wait for the other.
     let old = cluster.shards[0].replicas[2].replica_id;
     replace(&mut cluster.shards[0], old, NodeId(4), ReplicaId(2000));
     finish(&mut cluster.shards[0]);

@@ -20,7 +20,7 @@ const NODES_MAX: usize = 64;
 const FRESH_MS: u64 = 5_000;
 /// Maximum age of a peer's clock offset measurement in the cluster time estimate. Tolerates brief outages.
 const KNOWN_MS: u64 = 60_000;
-/// A less exact measurement replaces a more exact one after this time.
+/// Age after which a clock measurement is replaced even by a less precise one.
 const EXACT_MS: u64 = 1_000;
 /// The local time is used if it is within this distance of the majority time, so that time advances smoothly.
 const OWN_DISTANCE_MAX_NS: i128 = 500_000_000;
@@ -158,7 +158,8 @@ impl ClusterClock {
                 nearest.filter(is_near).unwrap_or(agreed)
             }
             (Some((earliest, _)), None) => earliest,
-            // Too few for a majority: this node may have several shards, and a smaller one elects with fewer voters.
+            // Too few clocks for a majority. This is possible because a smaller shard can elect a leader with fewer
+            // voters.
             (None, None) => clocks.iter().map(|(low, _)| *low).min().unwrap_or(own_offset),
         };
         if is_agreed || self.agreed_offset_ns.is_some() {
@@ -192,8 +193,8 @@ impl ClusterClock {
     }
 }
 
-/// The interval that contains the time of `count` clocks for certain: as many have reached its start, and as many have
-/// not passed its end. `None` if there are fewer. `count` must be more than half of them.
+/// Returns the interval that a majority of clocks supports: `count` clocks have reached its start, and `count` have not
+/// passed its end. `None` if there are fewer clocks. `count` must be more than half of them.
 fn majority(clocks: &[(i128, i128)], count: usize) -> Option<(i128, i128)> {
     let mut reached: Vec<i128> = clocks.iter().map(|(low, _)| *low).collect();
     let mut not_passed: Vec<i128> = clocks.iter().map(|(_, high)| *high).collect();
@@ -264,7 +265,7 @@ mod tests {
     }
 
     /// Whether [`reported`] is correct except for message delay.
-    fn is_true(clock: &mut ClusterClock, monotonic_ms: u64, own_ahead_ms: i64) -> bool {
+    fn reports_true_time(clock: &mut ClusterClock, monotonic_ms: u64, own_ahead_ms: i64) -> bool {
         let (ahead_ms, is_agreed) = reported(clock, monotonic_ms, own_ahead_ms);
         is_agreed && ahead_ms.abs() <= 5
     }
@@ -273,14 +274,20 @@ mod tests {
     fn cluster_time_ignores_one_faulty_clock() {
         for wrong in [2 * HOUR_MS, YEARS_MS, -2 * HOUR_MS, -YEARS_MS] {
             let mut clock = received(3, &[0, 0]);
-            assert!(is_true(&mut clock, 1_000, 0));
-            assert!(is_true(&mut clock, 1_001, wrong), "its own clock jumps by {wrong}");
-            assert!(is_true(&mut clock, 1_002, 0), "and back");
-            assert!(is_true(&mut received(3, &[0, wrong]), 1_000, 0), "a peer's clock is wrong");
-            assert!(is_true(&mut received(5, &[0, wrong, 0, 0]), 1_000, wrong), "two of five are");
-            // The third of three is down: the agreed time continues.
+            assert!(reports_true_time(&mut clock, 1_000, 0));
+            assert!(reports_true_time(&mut clock, 1_001, wrong), "its own clock jumps by {wrong}");
+            assert!(reports_true_time(&mut clock, 1_002, 0), "and back");
+            assert!(
+                reports_true_time(&mut received(3, &[0, wrong]), 1_000, 0),
+                "a peer's clock is wrong"
+            );
+            assert!(
+                reports_true_time(&mut received(5, &[0, wrong, 0, 0]), 1_000, wrong),
+                "two of five are"
+            );
+            // One of three nodes is down, and the agreed time keeps advancing.
             let mut clock = received(3, &[0]);
-            assert!(is_true(&mut clock, 1_000, 0));
+            assert!(reports_true_time(&mut clock, 1_000, 0));
             let (ahead_ms, is_agreed) = reported(&mut clock, 60_000, wrong);
             assert!(ahead_ms.abs() <= 5 && !is_agreed, "{ahead_ms}");
         }
@@ -312,14 +319,14 @@ mod tests {
         note(&mut clock, &[0], 2, 1_000);
         let (ahead_ms, is_agreed) = reported(&mut clock, 1_000, day_ms);
         assert!(ahead_ms.abs() <= 5 && !is_agreed);
-        // The third is measured, which shows whose clock is wrong.
+        // Measuring the third clock reveals which clock is skewed.
         let mut clock = received(3, &[0]);
         reported(&mut clock, 1_000, 40 * day_ms);
         note(&mut clock, &[0, 0], 2, 1_100);
-        assert!(is_true(&mut clock, 1_100, 40 * day_ms));
+        assert!(reports_true_time(&mut clock, 1_100, 40 * day_ms));
         // A node without a recent measurement no longer counts.
         let mut clock = received(3, &[0, 0]);
-        assert!(is_true(&mut clock, 1_000 + KNOWN_MS, 0));
+        assert!(reports_true_time(&mut clock, 1_000 + KNOWN_MS, 0));
         let (ahead_ms, is_agreed) = reported(&mut clock, 1_001 + KNOWN_MS, YEARS_MS);
         assert!(ahead_ms.abs() <= 5 && !is_agreed);
     }
@@ -337,7 +344,7 @@ mod tests {
             "the time is not later than the correct clock's"
         );
         note(&mut clock, &[YEARS_MS, 0, 0, 0], 2, 1_200);
-        assert!(is_true(&mut clock, 1_200, YEARS_MS));
+        assert!(reports_true_time(&mut clock, 1_200, YEARS_MS));
         let later = 1_201 + KNOWN_MS;
         assert!(!is_guess(&mut clock, later), "the agreed time advances without new measurements");
         assert!(is_guess(&mut received(MEMBERS_UNKNOWN, &[0, 0, 0, 0]), 1_000));
@@ -354,16 +361,16 @@ mod tests {
         note(&mut clock, &[HOUR_MS, YEARS_MS, 0], 2, 1_100);
         assert_eq!(reported(&mut clock, 1_100, 0), (0, false));
         note(&mut clock, &[HOUR_MS, YEARS_MS, 0, 0], 2, 1_200);
-        assert!(is_true(&mut clock, 1_200, 0));
+        assert!(reports_true_time(&mut clock, 1_200, 0));
     }
 
     #[test]
     fn replaced_node_does_not_count_twice() {
         // The same machine under three node IDs, and one healthy peer.
         let mut clock = received(3, &[HOUR_MS, HOUR_MS, HOUR_MS, 0]);
-        assert!(!is_true(&mut clock.clone(), 1_000, 0));
+        assert!(!reports_true_time(&mut clock.clone(), 1_000, 0));
         clock.retain(|node| node.0 >= 3);
-        assert!(is_true(&mut clock, 1_000, 0) && !clock.evaluate(MAX_NS, at(1_000, 0)));
+        assert!(reports_true_time(&mut clock, 1_000, 0) && !clock.evaluate(MAX_NS, at(1_000, 0)));
     }
 
     fn is_off(ahead_ms: &[i64], round_trip_ms: i64) -> bool {
@@ -378,7 +385,7 @@ mod tests {
         assert!(!is_off(&[9_000], 2), "one of two is wrong, and nobody knows which");
         assert!(!is_off(&[0, 9_000], 2), "the other one is");
         assert!(is_off(&[9_000, 9_000], 2) && is_off(&[-9_000, -9_000], 2));
-        // Half of the two milliseconds of round trip may be the error.
+        // The measurement error is up to half of the 2 ms round trip.
         assert!(!is_off(&[501, -501], 2) && is_off(&[502, 503], 2) && is_off(&[-502, 503], 2));
         assert!(!is_off(&[9_000, 9_000, 0, 0], 2), "two of five");
         assert!(is_off(&[9_000, 9_000, 9_000, 0], 2), "three of five");

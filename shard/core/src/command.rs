@@ -62,7 +62,8 @@ pub(crate) trait ReplicatedCommand: Sized {
     /// The decoded form of the command, held between decoding and apply.
     type Prepared;
 
-    /// The lowest feature level at which a command with this body may be proposed, if some need a higher one.
+    /// The lowest feature level at which this command body may be proposed. Override it if some bodies need a higher
+    /// level.
     fn first_level(_body: &[u8]) -> u16 {
         Self::FIRST_LEVEL
     }
@@ -327,7 +328,7 @@ pub struct CheckedCommand {
     pub vault: VaultRef,
     /// The command adds persistent data and therefore needs free disk space on the shard's voters.
     pub adds_data: bool,
-    /// The lowest feature level of a cluster in which it may be proposed.
+    /// The lowest cluster feature level at which the command may be proposed.
     pub first_level: u16,
     /// Estimated cost of applying the command, in small operations; at least 1.
     pub cost: u64,

@@ -109,11 +109,11 @@ impl Default for ApplyConfig {
     fn default() -> ApplyConfig {
         ApplyConfig {
             tree_flush_blocks: 256,
-            // Other vaults wait for a flush; this is about 1,700 keys.
+            // About 1,700 keys. Kept small because a flush blocks other vaults.
             tree_flush_bytes: 512 * 1024,
             tree_cache_bytes: 64 * 1024 * 1024,
             session_retention_ns: 3600 * 1_000_000_000,
-            // At ten thousand writes a second on one vault, well above the longest deadline.
+            // At 10,000 writes per second to one vault, this retains keys well beyond the longest request deadline.
             session_rows_max: 1_000_000,
             history_blocks: None,
             known_level: FEATURE_LEVEL,

@@ -39,18 +39,18 @@ pub struct ReleasedVault {
 /// Rows to delete together.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DestructionStep {
-    /// Some vaults of the shard. Other steps follow.
+    /// Deletes a batch of the shard's vaults. More steps follow.
     Vaults {
         /// Vaults whose data is deleted from every column family.
         erased: Vec<VaultRef>,
         /// Deletions of the vaults' own rows and ownership rows.
         rows: Vec<RowWrite>,
     },
-    /// Everything else. Afterwards the node may get a new replica of the shard.
+    /// Deletes the shard's remaining rows. Afterwards the node may get a new replica of the shard.
     Last {
         /// Key ranges to delete, each with an inclusive start and an exclusive end.
         ranges: Vec<(Family, Vec<u8>, Vec<u8>)>,
-        /// Single rows, among them the marker.
+        /// Individual rows to delete, including the destruction marker.
         rows: Vec<RowWrite>,
     },
 }
@@ -136,7 +136,7 @@ pub fn next_step(view: &impl StateView, shard: ShardId) -> DestructionStep {
     DestructionStep::Vaults { erased, rows }
 }
 
-/// Some vaults that the shard owns according to their own rows, up to the first one that cannot be read.
+/// Returns a batch of vaults whose rows name the shard as their owner. Stops at the first unreadable row.
 fn vaults_with_rows(view: &impl StateView, shard: ShardId) -> Vec<VaultRef> {
     let mut vaults = Vec::new();
     let (from, to) = vault_rows_range();

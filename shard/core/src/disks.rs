@@ -13,9 +13,9 @@ pub enum DiskRoom {
     /// The disk has enough free space for new data.
     #[default]
     Ample,
-    /// Enough for deletions, elections and checkpoints, not for new data.
+    /// There is enough free space for deletions, elections and checkpoints, but not for new data.
     Low,
-    /// Enough for the node to keep running. It accepts no log entries.
+    /// There is only enough free space to keep the node running. It accepts no log entries.
     Full,
 }
 

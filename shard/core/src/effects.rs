@@ -141,9 +141,9 @@ pub struct RaftMessage {
     pub to: ReplicaId,
     /// The encoded Raft message.
     pub payload: Vec<u8>,
-    /// From a leader: all members have the log up to this index. Otherwise 0.
+    /// For a message from a leader, the log index that all members have replicated; otherwise 0.
     pub log_floor: u64,
-    /// From a leader: its commit index. Otherwise 0.
+    /// For a message from a leader, its commit index; otherwise 0.
     pub commit: u64,
     /// The sending node lags far behind in one of its shards and should not become a leader now.
     pub is_catching_up: bool,
@@ -236,7 +236,7 @@ pub enum Input {
     SnapshotProgress {
         shard: ShardId,
         id: SnapshotId,
-        /// The file number and the offset in it up to which the receiver has everything; zeros if unknown.
+        /// The file number and offset up to which the receiver has the snapshot; zeros if unknown.
         place: (u32, u64),
     },
     /// Local rows of the shard's state are unreadable, or its next entry cannot be applied.
@@ -249,13 +249,13 @@ pub enum Input {
     /// replica's first message.
     Forgot {
         shard: ShardId,
-        /// The last term in which it can have acknowledged them.
+        /// The last term in which the replica may have acknowledged the lost entries.
         term: u64,
     },
     /// An [`InstallSnapshot`] that keeps the log finished.
     Repaired {
         shard: ShardId,
-        /// The state is that of the snapshot. Otherwise another snapshot is needed.
+        /// True if the snapshot replaced the state. Otherwise another snapshot is needed.
         is_done: bool,
     },
     /// An [`InstallSnapshot`] that replaces the log failed. The replica starts again from its rows, as after a crash.

@@ -119,10 +119,10 @@ pub type RowCounts = [u64; Family::ALL.len()];
 /// Scope of an integrity check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Extent {
-    /// All headers, the block log, the transactions of the newest blocks, all current keys.
+    /// Checks all headers, the block log, the transactions of the newest blocks, and all current keys.
     Quick,
     Rows,
-    /// Every row, and the blocks are executed again.
+    /// Checks every row and re-executes all blocks.
     Replay,
 }
 
@@ -229,7 +229,7 @@ impl<'a> Check<'a> {
         }
         self.pass(Self::history)?;
         self.pass(Self::sessions)?;
-        // Both compare with what the passes above have checked.
+        // The two tree passes rely on the headers and keys, so they run only if no issue was found so far.
         if self.issues.is_empty() {
             self.pass(Self::tree)?;
         }

@@ -119,7 +119,7 @@ impl<R: Read> KeyValueReader<R> {
 
 fn read_exact(input: &mut impl Read, into: &mut [u8]) -> Result<(), KeyValueFault> {
     match input.read_exact(into) {
-        // Shorter than expected.
+        // The input is shorter than its expected length.
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(KeyValueFault::Framing),
         read => Ok(read?),
     }

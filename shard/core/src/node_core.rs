@@ -137,7 +137,7 @@ impl NodeCore {
             Input::ChangeMembers { shard, epoch, change } => {
                 self.deliver_to_replica(shard, |one| one.change_members(epoch, &change));
             }
-            // The replica may have been closed and reopened since it requested these two.
+            // The replica may have been closed and reopened since it requested this snapshot work.
             Input::SnapshotCreated { shard, to, manifest } => match self.visit(shard) {
                 Some(replica) => replica.snapshot_created(to, manifest),
                 None => effects.releases.extend(manifest.map(|manifest| manifest.id)),
@@ -291,7 +291,8 @@ impl NodeCore {
                 }
             }
         }
-        // One slice however many ticks were due, so that a node that falls behind wakes its shards more slowly.
+        // Wake one batch regardless of how many ticks were due, so that an overloaded node wakes its shards more
+        // slowly.
         self.wake_slice();
         if self.config.quiesce_ticks.is_some() {
             self.peers.send_pings(&self.config, &mut effects.messages);

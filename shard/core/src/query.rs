@@ -241,7 +241,7 @@ fn find(
     if current.as_ref().is_some_and(|version| version.record.modified_height <= height) {
         return Ok(current);
     }
-    // The first record superseded above the height is the visible one, if it existed by then.
+    // The visible version is the first one superseded after the height, provided that it existed at that height.
     let from = history_key(vault, key.as_bytes(), height + 1, 0);
     let end = history_key_after(vault, key.as_bytes());
     let mut found = None;

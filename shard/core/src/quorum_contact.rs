@@ -20,9 +20,9 @@ const GRACE_INTERVALS: u64 = 3;
 /// The intervals and timeouts of quorum contact.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ContactLimits {
-    /// How often contact is checked while it is fresh: the longest election timeout.
+    /// Probe interval while quorum contact is fresh: the longest election timeout.
     pub probe_interval_ms: u64,
-    /// How often it is checked otherwise: the leader's heartbeat interval.
+    /// Probe interval while quorum contact is not fresh: the leader's heartbeat interval.
     pub retry_interval_ms: u64,
 }
 
@@ -41,7 +41,7 @@ impl ContactLimits {
         GRACE_INTERVALS * self.probe_interval_ms
     }
 
-    /// The age at which contact that was probed all the time is lost.
+    /// Time since the last confirmation after which contact counts as lost under continuous probing.
     pub fn lost_after_ms(self) -> u64 {
         self.fresh_ms() + self.grace_ms()
     }
@@ -113,7 +113,7 @@ pub struct ContactMonitor {
 }
 
 impl ContactMonitor {
-    /// A monitor that has not noticed anything yet.
+    /// Creates a monitor whose grace period has not started.
     pub fn new(limits: ContactLimits) -> ContactMonitor {
         ContactMonitor { limits, unconfirmed_since_ms: None }
     }
@@ -195,7 +195,7 @@ mod tests {
         let mut monitor = ContactMonitor::new(limits());
         assert_eq!(monitor.check(Some(0), 100), Fresh);
         assert_eq!(monitor.check(Some(0), 60_000), Unconfirmed);
-        // Its probe succeeds, and then the consumer blocks again.
+        // The probe succeeds, and then the consumer blocks again.
         assert_eq!(monitor.check(Some(60_000), 90_000), Unconfirmed);
         assert_eq!(monitor.check(Some(60_000), 93_000), Lost);
     }

@@ -66,7 +66,7 @@ impl QuorumRecovery {
             .guessed(data.is_time_guess);
         for command in &data.commands {
             let is_left_out = vaults.contains(&command.vault);
-            rest.push(&if is_left_out { nothing() } else { command.encode() });
+            rest.push(&if is_left_out { noop_command() } else { command.encode() });
         }
         Ok(LogEntry { data: rest.finish(), checksum: None, ..entry.clone() })
     }
@@ -114,7 +114,7 @@ pub fn failing_vaults<E>(
 }
 
 /// A no-op command: it addresses a vault that no shard ever owned.
-fn nothing() -> Vec<u8> {
+fn noop_command() -> Vec<u8> {
     let (kind, vault) = (CommandKind::SealVault as u8, VaultRef::new(u64::MAX, u64::MAX));
     Command { kind, vault, owner_epoch: OwnerEpoch(0), body: &SealVault.encode() }.encode()
 }

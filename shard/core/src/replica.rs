@@ -139,13 +139,13 @@ pub(crate) struct RaftReplica {
     /// The highest commit index that a leader reported; `None` until one has since the start.
     received_commit: Option<u64>,
     ticks_since_truncation: u32,
-    /// Entries or bytes that make a truncation worthwhile.
+    /// Number of entries and of bytes at which the log is worth truncating.
     truncation_batch: (u64, u64),
     /// Write throttle that limits how fast the log may grow.
     throttle: Throttle,
     /// The log is due for the next truncation check.
     is_log_sample_due: bool,
-    /// The log at the last truncation check.
+    /// Log statistics as of the last truncation check.
     log_sample: LogSample,
     /// The status has changes that `reported` does not contain.
     is_status_due: bool,
@@ -164,7 +164,7 @@ impl RaftReplica {
         if self.is_frozen() {
             return true;
         }
-        // First, because raft's own tick may reset the record of recently active followers.
+        // This must run before the raft-rs tick, which may reset the followers' `recent_active` flags.
         let mut has_effects = self.tick_leading(lagging_nodes, full_nodes);
         has_effects |= self.tick_leaderless();
         self.keep_from_campaigning();
@@ -203,7 +203,8 @@ impl RaftReplica {
             Ok(Some(decoded)) => decoded,
             Ok(None) => return self.note_activity(),
             Err(fault) => {
-                // It may be from a new, unknown leader, which is accepted only once the old one is unresponsive.
+                // The message may come from a new, unknown leader, which is accepted only once the old one is
+                // unresponsive.
                 self.note_activity();
                 let shard = self.shard;
                 effects.rejected.push(RejectedMessage { shard, from, fault });
@@ -345,7 +346,7 @@ impl RaftReplica {
         self.corruption.as_ref().is_some_and(Corruption::stops_machine)
     }
 
-    /// True from the moment at which the replica must not send anything.
+    /// True once the replica is stopping and must not send any more messages.
     fn is_stopping(&self) -> bool {
         matches!(self.closing, Some(Closing::Stop))
     }
@@ -354,9 +355,9 @@ impl RaftReplica {
         for state in ready.take_read_states() {
             self.confirm_reads(&state);
         }
-        // A leader's messages promise nothing about this node's disk; all others wait below (raft-rs pitfall 2).
+        // A leader's messages do not depend on its own disk write, so they are sent immediately (raft-rs pitfall 2).
         self.send(ready.take_messages(), effects);
-        // Never beyond what is durable locally: even a leader applies only after its own sync (raft-rs pitfall 5).
+        // These entries are already durable locally: even a leader applies only after its own sync (raft-rs pitfall 5).
         let committed = ready.take_committed_entries();
         let from_raft = |entry| from_raft_entry(self.shard, entry);
         let entries: Vec<LogEntry> = ready.take_entries().into_iter().map(from_raft).collect();
@@ -380,7 +381,7 @@ impl RaftReplica {
             // (raft-rs pitfall 27).
             let is_dirty = std::mem::take(&mut self.is_hard_state_dirty);
             let hard_state = is_dirty.then_some(self.raw.store().hard_state);
-            // Both in one effect, and so in one batch (I7).
+            // The hard state and the entries share one effect, so that they are written in one batch (I7).
             let shard = self.shard;
             self.outstanding_io += 1;
             effects.persist.push(Persist {
@@ -399,7 +400,7 @@ impl RaftReplica {
             let waiting = PendingReady { ready: number, messages, has_entries, must_sync };
             self.unpersisted.push_back(waiting);
         } else {
-            // No message promises anything that must be durable first.
+            // No message waits for a durable write, so the Ready counts as persisted.
             self.raw.on_persist_ready(number);
             self.send(messages, effects);
         }

@@ -69,9 +69,9 @@ pub(crate) fn add_changed_keys(
     Ok(())
 }
 
-/// Where the block's history rows can be: each changed key with the last transaction that changed it. Returns every
-/// existing row, and some that do not exist: for keys that were absent before the block, and, for deletions that found
-/// nothing but may have removed an expired entity, other transactions of the block.
+/// Returns the candidates for a block's history rows: each changed key with the last transaction that changed it. The
+/// result is a superset of the existing rows: it also has keys that were absent before the block, and deletions that
+/// may have removed an expired entity.
 pub(crate) fn superseded_by(body: &[u8]) -> Result<Vec<(StateKey, u32)>, ReadFault> {
     let mut places: BTreeMap<StateKey, Vec<u32>> = BTreeMap::new();
     for (tx, transaction) in (0..).zip(stored_transactions(body)?) {
@@ -165,7 +165,7 @@ impl TreeStore for StoredState<'_> {
     }
 }
 
-/// The anchors of a vault's stored tree: one for each flush that is kept, the newest in the vault's row.
+/// The flushed roots (anchors) of a vault's state tree, one per retained flush. The newest is in the vault's row.
 pub(crate) struct Anchors<'a> {
     pub view: &'a dyn StateView,
     pub vault: VaultRef,

@@ -48,7 +48,7 @@ fn put_applied(store: &Store, applied_index: u64) {
 }
 
 /// A shard with entries 6..=40 in terms 6 (6..=9), 7 (10..=30) and 9 (31..=40), applied up to `applied`.
-fn grown(store: &Store, applied: u64) -> Vec<LogEntry> {
+fn shard_with_log(store: &Store, applied: u64) -> Vec<LogEntry> {
     create_shard(store, &new_shard(SHARD), &[]).unwrap();
     let term = |index| match index {
         6..=9 => 6,
@@ -90,7 +90,7 @@ fn new_shard_round_trips_through_store() {
 fn load_shard_reads_term_runs_and_unapplied_entries() {
     for applied in [5, 6, 9, 10, 25, 30, 31, 39, 40] {
         let (_directory, store) = new_store();
-        let entries = grown(&store, applied);
+        let entries = shard_with_log(&store, applied);
         let record = load_shard(&store, NODE, SHARD).unwrap();
         assert_eq!(record.term_runs, [(6, 6), (10, 7), (31, 9)], "applied {applied}");
         assert_eq!(record.hard_state.commit, applied.max(12), "raised to what was applied");
@@ -104,7 +104,7 @@ fn load_shard_reads_term_runs_and_unapplied_entries() {
 fn inconsistent_rows_exclude_only_their_shard() {
     let rejected = |what: &str, corruption: &dyn Fn(&Store)| {
         let (_directory, store) = new_store();
-        grown(&store, 20);
+        shard_with_log(&store, 20);
         corruption(&store);
         let error = load_shard(&store, NODE, SHARD).unwrap_err();
         assert!(
@@ -139,7 +139,7 @@ fn inconsistent_rows_exclude_only_their_shard() {
         put(store, Family::Raft, raft_local_key(SHARD), Some(local.encode()));
     });
     let (_directory, store) = new_store();
-    grown(&store, 20);
+    shard_with_log(&store, 20);
     put(&store, Family::Raft, raft_local_key(SHARD), Some(vec![9]));
     let error = load_shard(&store, NODE, SHARD).unwrap_err();
     assert!(matches!(error, BootError::Shard(ShardRowsError::Row { shard: SHARD, .. })), "{error}");
@@ -149,7 +149,7 @@ fn inconsistent_rows_exclude_only_their_shard() {
 #[test]
 fn log_corrupt_below_applied_index_is_truncated() {
     let (_directory, store) = new_store();
-    let entries = grown(&store, 20);
+    let entries = shard_with_log(&store, 20);
     put(&store, Family::Raft, raft_entry_key(SHARD, 6), None);
     for _ in 0..2 {
         let record = load_shard(&store, NODE, SHARD).unwrap();
@@ -164,7 +164,7 @@ fn log_corrupt_below_applied_index_is_truncated() {
 #[test]
 fn shard_with_lost_state_keeps_log_and_hard_state() {
     let (_directory, store) = new_store();
-    let entries = grown(&store, 20);
+    let entries = shard_with_log(&store, 20);
     put(&store, Family::Vaults, shard_row_key(SHARD), Some(vec![99]));
     let record = load_shard(&store, NODE, SHARD).unwrap();
     assert!(is_without_state(&record));
@@ -192,7 +192,7 @@ fn orphan_shards_are_reported_and_kept() {
 #[test]
 fn hibernated_shard_reports_its_status() {
     let (_directory, store) = new_store();
-    grown(&store, 20);
+    shard_with_log(&store, 20);
     let status = load(&store, NODE).unwrap().hibernated.remove(0);
     assert!(status.is_hibernated && status.is_readable());
     assert_eq!((status.term, status.commit, status.applied), (9, 20, 20));
@@ -216,7 +216,7 @@ fn joining_replica_starts_empty() {
 #[test]
 fn removed_shard_is_reported_and_kept() {
     let (_directory, store) = new_store();
-    grown(&store, 20);
+    shard_with_log(&store, 20);
     let boot = load(&store, NodeId(7)).unwrap();
     assert_eq!((boot.removed, boot.hibernated, boot.orphans), (vec![SHARD], vec![], vec![]));
     let error = load_shard(&store, NodeId(7), SHARD).unwrap_err();

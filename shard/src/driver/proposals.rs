@@ -33,7 +33,7 @@ impl Proposals {
         self.queue.push(claim, proposal, now_ms, deadline_ms);
     }
 
-    /// True if a window has opened since the last step.
+    /// True if a proposal has released admission capacity since the last step.
     pub(super) fn has_released(&self) -> bool {
         !self.released.lock().is_empty()
     }

@@ -100,7 +100,8 @@ impl SnapshotRowWriter<'_> {
             match (line.state, row) {
                 (_, Some(row)) if row.owner == shard => {}
                 (OwnedState::Released, _) => continue,
-                // Unlike the next case, applying more log entries cannot resolve this.
+                // An update of the vault row was lost. Applying more log entries cannot resolve this, unlike the next
+                // case.
                 (OwnedState::Active, Some(row)) if line.is_after(&row) => {
                     return Err(corrupt(format!("vault {vault} has the row of an earlier owner")));
                 }

@@ -292,7 +292,7 @@ impl<'a> Install<'a> {
             }
             Ok(())
         })?;
-        self.alone(|| {
+        self.write_exclusively(|| {
             // Adoptions are applied under the same lock.
             let is_current = self.has_same_owners()?;
             if is_current {
@@ -391,7 +391,7 @@ impl<'a> Install<'a> {
             self.reset_log(&mut batch);
         }
         batch.delete(Family::Meta, &Marker::key(shard));
-        self.alone(|| {
+        self.write_exclusively(|| {
             batch.write()?;
             Ok(self.store.sync()?)
         })
@@ -416,8 +416,8 @@ impl<'a> Install<'a> {
         batch.put(Family::Meta, &promise_key(shard), &promise.encode());
     }
 
-    /// Changes rows that the state machine has in memory.
-    fn alone<T>(
+    /// Runs a write with the state machine locked, and evicts the affected rows from its cache.
+    fn write_exclusively<T>(
         &self,
         change: impl FnOnce() -> Result<T, SnapshotError>,
     ) -> Result<T, SnapshotError> {

@@ -13,7 +13,7 @@ use super::error::SnapshotError;
 use crate::reads::{StoreView, scan};
 use crate::store::{Store, StoreError};
 
-/// The shards with a state, in order.
+/// Returns the shards that have state rows, in ID order.
 pub(crate) fn shards_with_state(store: &Store) -> Result<Vec<ShardId>, StoreError> {
     let mut shards = Vec::new();
     let (from, to) = shard_rows_range();
@@ -46,9 +46,9 @@ pub(crate) fn shards_with_log(store: &Store) -> Result<Vec<ShardId>, StoreError>
 /// The shards that have rows in the store.
 #[derive(Default)]
 pub(crate) struct StoredShards {
-    /// Shards with a state, whether it can be read or not.
+    /// Shards that have state rows, whether or not those are readable.
     pub(crate) with_state: Vec<ShardId>,
-    /// Shards with a log and nothing else.
+    /// Shards that have log rows but no state rows.
     pub(crate) orphans: Vec<ShardId>,
 }
 

@@ -147,7 +147,7 @@ fn index_file(
 }
 
 impl FamilyRows {
-    /// File and block that contain `key`, or would.
+    /// Returns the indexes of the file and block in which `key` would be stored.
     fn place(&self, key: &[u8]) -> (usize, usize) {
         let begins = |file: &IndexedFile| file.blocks.first().is_some_and(|(at, _)| **at <= *key);
         let file = self.files.partition_point(begins).saturating_sub(1);

@@ -163,7 +163,7 @@ impl Staging {
     pub fn finish(mut self) -> Result<(), SnapshotError> {
         let begin = std::time::Instant::now();
         let (shard, index) = (self.manifest.shard, self.manifest.row.applied_index);
-        // On a separate thread, so that its low priority affects nothing else.
+        // Verify on a separate thread, so that lowering its priority does not affect the caller.
         let checked = std::thread::scope(|scope| {
             let check = || {
                 lower_thread_priority();

@@ -168,7 +168,7 @@ impl SnapshotStore {
                 Ok(manifest)
             }
             Err(error) => {
-                // The first error is the informative one.
+                // Ignore a cleanup failure, and return the original error.
                 let _ = remove_directory(&target.directory);
                 Err(error)
             }
@@ -253,7 +253,7 @@ fn find_incoming(data: &Path) -> Result<HashMap<ShardId, IncomingSnapshot>, Snap
     for entry in listed {
         let path = entry.map_err(SnapshotError::file("list", &directory))?.path();
         if !path.is_dir() {
-            // Not created by this module, and not a snapshot.
+            // Skip directory entries that are not snapshots.
             continue;
         }
         let manifest = read_manifest(&path)?;

@@ -86,7 +86,7 @@ impl Node {
         Node { directory, store, applier, metrics: Arc::default() }
     }
 
-    /// A node with these replicas, which have no entries yet.
+    /// Creates a node with these replicas and empty logs.
     fn with(records: [ReplicaBoot; 2]) -> Node {
         let node = Node::open(TempDir::new().unwrap());
         for record in &records {
@@ -106,7 +106,7 @@ impl Node {
         Node::with([waiting, new_shard(OTHER, RECEIVER)])
     }
 
-    /// A replica that has these entries of the shard and no later ones.
+    /// Creates a lagging replica that has applied only these entries.
     fn behind(entries: &[LogEntry]) -> Node {
         let node = Node::initial_member(RECEIVER);
         entries.iter().for_each(|one| node.log_and_apply(SHARD, one));
@@ -238,7 +238,7 @@ fn create_small(node: &Node, snapshots: &SnapshotStore) -> SnapshotManifest {
     manifest
 }
 
-/// A source, its snapshots, and the one that it offers.
+/// Returns a source node, its snapshot store, and the manifest of a snapshot created on it.
 fn offered() -> (Node, Arc<SnapshotStore>, SnapshotManifest) {
     let source = source();
     let snapshots = source.snapshots();

@@ -81,7 +81,7 @@ impl Check<'_> {
             let is_released = line.state == OwnedState::Released;
             match &next {
                 Some((of, _)) if *of < vault => return Err(not_owned(*of).into()),
-                Some((of, row)) if *of == vault => self.line(vault, line, row)?,
+                Some((of, row)) if *of == vault => self.check_ownership_row(vault, line, row)?,
                 // Another shard has adopted the vault.
                 _ if is_released => continue,
                 _ => return Err(wrong("the vault row is missing").into()),
@@ -99,7 +99,12 @@ impl Check<'_> {
     }
 
     /// Checks a vault's row against its entry in the owned table.
-    fn line(&self, vault: VaultRef, line: OwnedRow, row: &VaultRow) -> Result<(), VerifyError> {
+    fn check_ownership_row(
+        &self,
+        vault: VaultRef,
+        line: OwnedRow,
+        row: &VaultRow,
+    ) -> Result<(), VerifyError> {
         let wrong = |what| Err(VerifyError::Ownership { vault, what });
         if row.owner != self.manifest.shard || row.owned_row() != line {
             return wrong("the vault row has a different owner or epoch");

@@ -244,10 +244,10 @@ impl Workers {
 impl Drop for Workers {
     fn drop(&mut self) {
         self.jobs.stop.store(true, Ordering::Release);
-        // Under the lock, so that a thread between its check and its wait is not missed.
+        // Notify under the lock, so that a thread that is about to wait does not miss the wake-up.
         self.jobs.push(|_| {});
         for thread in self.threads.drain(..) {
-            // A panicked thread has already reported it.
+            // A thread that panicked has already reported the panic.
             let _ = thread.join();
         }
     }
@@ -276,7 +276,7 @@ fn create(parts: &WorkerParts, wanted: &CreateSnapshot, stop: &AtomicBool) {
             parts.metrics.snapshots_failed.fetch_add(1, Ordering::Relaxed);
             warn!(shard = shard.0, to = to.0, %error, "failed to create snapshot");
             if error.is_corruption() {
-                // Another replica can create it, and repair this one.
+                // Report the corruption, so that another replica creates the snapshot and repairs this one.
                 parts.corruptions.unreadable(shard, &error.to_string());
             }
             None
@@ -355,7 +355,7 @@ fn try_install(
 fn not_installed(parts: &WorkerParts, wanted: &InstallSnapshot, error: &SnapshotError) {
     let (shard, id) = (wanted.manifest.shard, wanted.manifest.id);
     parts.corruptions.stopped(shard, &format!("failed to install snapshot {id}: {error}"));
-    // Must come first, because the same snapshot may be offered again.
+    // End the installation first, because the same snapshot may be offered again.
     remove(&parts.snapshots.end_install(shard, id));
     let failed = match wanted.keeps_log {
         true => Input::Repaired { shard, is_done: false },

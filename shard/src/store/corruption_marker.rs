@@ -20,7 +20,7 @@ use super::{DATABASE_DIRECTORY, Store, identity};
 
 const MARKER_FILE: &str = "CORRUPT";
 
-/// The marker of one database.
+/// The persistent marker that records that a database is corrupt.
 pub(super) struct CorruptionMarker {
     database: PathBuf,
     /// The first corruption error, once there is one.
@@ -118,7 +118,7 @@ mod tests {
     use crate::tests::{new_store, open_store};
 
     const FAMILY: Family = Family::Latest;
-    /// More level-0 files than trigger a compaction, and than stall writes.
+    /// Enough level-0 files to trigger a compaction and a write stall.
     const FILES: u8 = 40;
 
     /// Writes an SST file that overlaps all earlier ones.

@@ -52,7 +52,7 @@ pub struct StoreError {
     pub doing: &'static str,
     /// Whether the stored data is at fault.
     pub kind: StoreErrorKind,
-    /// RocksDB's message, for people only.
+    /// RocksDB's error message. It is for display only and must not be parsed.
     pub detail: String,
 }
 

@@ -22,7 +22,7 @@ const LOCK_FILE: &str = "ledger.lock";
 pub(super) const IDENTITY_FILE: &str = "ledger.identity";
 pub(super) const KEY_FILE: &str = "node.key";
 const IDENTITY_MAGIC: &str = "ledger-store";
-/// An identity is one short line; anything longer is not one.
+/// Maximum size of the identity file, which holds one short line.
 const IDENTITY_BYTES_MAX: u64 = 256;
 
 /// Seed of the node's signing key. `Debug` never prints it.

@@ -80,7 +80,7 @@ mod tests {
         let second = identity(&open());
         assert!(second.0 != first.0 && second.1 != first.1);
 
-        // After the rename, and after the removal of both files.
+        // Simulate a crash after the rename, and another after both files were removed.
         fs::rename(path.join(DATABASE_DIRECTORY), path.join(RETIRED_DIRECTORY)).expect("renamed");
         let third = identity(&open());
         assert!(third.0 != second.0 && third.1 != second.1);

@@ -115,7 +115,7 @@ fn row_bytes(row: &RowWrite) -> usize {
     24 + row.key.len() + row.value.as_ref().map_or(0, Vec::len)
 }
 
-/// True while a test makes this node acknowledge rows that are only in its memory.
+/// True while fault injection makes this node acknowledge writes that are not durable.
 #[cfg(feature = "failpoints")]
 fn is_sabotaged() -> bool {
     fail::fail_point!("sabotage::early_ack", |_| true);

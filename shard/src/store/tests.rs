@@ -59,7 +59,7 @@ fn sst_indexes_are_partitioned() {
         let reported = reported.unwrap().expect("the engine has this property");
         let fragments =
             reported.split(';').find_map(|part| part.trim().strip_prefix("# index partitions="));
-        // An index that is never partitioned does not have this property.
+        // Check for a property that only partitioned indexes have.
         assert_eq!(fragments, Some("1"), "{}: {reported}", family.name());
     }
 }

@@ -71,7 +71,7 @@ impl TipCache {
         Ok(Some(tip))
     }
 
-    /// True if no write of the vault has begun since `tip` was returned. May be false although none has.
+    /// True if no write to the vault has started since `tip` was returned. False negatives are possible.
     pub(crate) fn is_current(&self, vault: VaultRef, tip: &Tip) -> bool {
         self.0.read().tips.get(&vault).is_some_and(|cached| Arc::ptr_eq(cached, tip))
     }
@@ -104,7 +104,7 @@ impl TipCache {
         if changes.has_range {
             entries.tips.clear();
         }
-        // Backwards, because the last write of a key wins.
+        // Iterate in reverse, because the last write of a key wins.
         let rows = changes.rows.into_iter().rev();
         let cached = rows.filter(|(vault, _)| entries.tips.remove(vault).is_some());
         cached.filter_map(|(vault, tip)| Some((vault, tip?))).collect()

@@ -39,7 +39,7 @@ fn append(directory: &Path, command: &[u8]) {
 }
 
 /// Makes a stopped node unable to vote, as if it had lost log entries to corruption.
-fn mute(directory: &Path) {
+fn suspend_voting(directory: &Path) {
     let (store, shard) = (open_store(directory), ShardId(SHARD));
     let lost_term = log_end(&store, NodeId(SURVIVOR), shard).unwrap().term;
     let promise = PromiseRow { lost_term, ..stored_promise(&store, shard) };
@@ -48,25 +48,25 @@ fn mute(directory: &Path) {
     store.sync().unwrap();
 }
 
-/// A vault that cannot be read.
-fn spoilt() -> VaultRef {
+/// The vault that the test makes unreadable.
+fn unreadable_vault() -> VaultRef {
     VaultRef::new(99, 1)
 }
 
-/// A vault in which only the entity `worn` is corrupt.
-fn worn() -> VaultRef {
+/// The vault in which only the entity with the key `worn` is corrupt.
+fn partly_corrupt_vault() -> VaultRef {
     VaultRef::new(10, 50)
 }
 
-/// Adds the vault [`spoilt`] to the shard of a stopped node, and corrupts [`worn`].
-fn spoil(directory: &Path) {
+/// Adds the vault [`unreadable_vault`] to the shard of a stopped node, and corrupts [`partly_corrupt_vault`].
+fn corrupt_vaults(directory: &Path) {
     let store = open_store(directory);
-    let key = latest_key(worn(), StateKey::entity("worn").as_bytes());
+    let key = latest_key(partly_corrupt_vault(), StateKey::entity("worn").as_bytes());
     store.write(&[RowWrite { family: Family::Latest, key, value: Some(Vec::new()) }]).unwrap();
     let line = OwnedRow { owner_epoch: OwnerEpoch(1), state: OwnedState::Active };
     let rows = [
-        (owned_row_key(ShardId(SHARD), spoilt()), line.encode()),
-        (vault_row_key(spoilt()), b"damaged".to_vec()),
+        (owned_row_key(ShardId(SHARD), unreadable_vault()), line.encode()),
+        (vault_row_key(unreadable_vault()), b"damaged".to_vec()),
     ];
     let write = |(key, value)| RowWrite { family: Family::Vaults, key, value: Some(value) };
     store.write(&rows.map(write)).unwrap();
@@ -99,16 +99,16 @@ fn check_lost_adoption(all: &RunningCluster) {
 fn quorum_recovery() {
     let mut all = RunningCluster::with(config(5));
     all.commit(&SHARDS.map(|shard| (shard, create_vault(shard))));
-    all.commit(&[(SHARD, create(worn()))]);
+    all.commit(&[(SHARD, create(partly_corrupt_vault()))]);
     all.commit(&writes(0, 20));
     all.wait_until_quiescent();
     NODES.into_iter().for_each(|node| all.kill(node));
     let last = write(SHARD, 99, "last");
-    append(&all.directory(SURVIVOR), &for_vault(spoilt(), &last));
-    append(&all.directory(SURVIVOR), &for_vault(worn(), &write(SHARD, 98, "worn")));
+    append(&all.directory(SURVIVOR), &for_vault(unreadable_vault(), &last));
+    append(&all.directory(SURVIVOR), &for_vault(partly_corrupt_vault(), &write(SHARD, 98, "worn")));
     append(&all.directory(SURVIVOR), &last);
-    mute(&all.directory(SURVIVOR));
-    spoil(&all.directory(SURVIVOR));
+    suspend_voting(&all.directory(SURVIVOR));
+    corrupt_vaults(&all.directory(SURVIVOR));
     all.start_node(SURVIVOR);
 
     let handle = all.handle(SURVIVOR);
@@ -126,15 +126,23 @@ fn quorum_recovery() {
     // An unreadable vault is left unchanged, and does not hide the others.
     let reader = all.reader(SURVIVOR);
     let rows = reader.owned_rows(ShardId(SHARD)).unwrap();
-    let worn_row = row_of(all.store(SURVIVOR), worn());
+    let worn_row = row_of(all.store(SURVIVOR), partly_corrupt_vault());
     assert_eq!((worn_row.status, worn_row.height), (VaultStatus::Recovering, 0));
     assert_eq!(
         rows,
-        [(vault_of(SHARD), Some(closed.clone())), (worn(), Some(worn_row)), (spoilt(), None)]
+        [
+            (vault_of(SHARD), Some(closed.clone())),
+            (partly_corrupt_vault(), Some(worn_row)),
+            (unreadable_vault(), None)
+        ]
     );
-    assert!(reader.is_corrupt(ShardId(SHARD), spoilt()));
+    assert!(reader.is_corrupt(ShardId(SHARD), unreadable_vault()));
     check_lost_adoption(&all);
-    assert_eq!(reader.released_rows().unwrap(), [(spoilt(), None)], "it may be one of them");
+    assert_eq!(
+        reader.released_rows().unwrap(),
+        [(unreadable_vault(), None)],
+        "it may be one of them"
+    );
     drop(reader);
 
     // The quorum is lost again before the vault has its recovery block.

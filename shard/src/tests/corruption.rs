@@ -36,8 +36,8 @@ pub(crate) fn flip_first_blocks(directory: &Path, family: Family) {
     }
 }
 
-/// A cluster whose rows are flushed to files.
-fn written(config: DriverConfig) -> RunningCluster {
+/// Starts a cluster and flushes its rows to SST files.
+fn flushed_cluster(config: DriverConfig) -> RunningCluster {
     let mut all = RunningCluster::with(config);
     all.commit(&SHARDS.map(|shard| (shard, create_vault(shard))));
     all.commit(&writes(0, 40));
@@ -59,7 +59,7 @@ fn written(config: DriverConfig) -> RunningCluster {
 fn with_corrupt_store(family: Family) -> (RunningCluster, u64) {
     let mut config = config(20);
     config.scrub_bytes_per_second = 64 << 20;
-    let mut all = written(config);
+    let mut all = flushed_cluster(config);
     let victim = all.leader(1).unwrap_or(1);
     all.kill(victim);
     flip_first_blocks(&all.directory(victim), family);
@@ -130,7 +130,7 @@ fn failed_install_is_retried_with_new_snapshot() {
 #[test]
 fn lost_hard_state_blocks_voting_until_caught_up() {
     let shard = ShardId(1);
-    let mut all = written(config(20));
+    let mut all = flushed_cluster(config(20));
     let victim = all.leader(1).unwrap_or(1);
     all.kill(victim);
     let directory = all.directory(victim);
@@ -150,7 +150,7 @@ fn lost_hard_state_blocks_voting_until_caught_up() {
     all.commit(&writes(41, 5));
     all.wait_until_quiescent();
     all.assert_equal_state();
-    // The quorum now depends on its vote.
+    // Stop another node, so that the quorum depends on the vote of `victim`.
     let other = NODES.into_iter().find(|&node| node != victim).unwrap();
     all.kill(other);
     all.commit(&writes(46, 5));

@@ -7,8 +7,8 @@ use tempfile::TempDir;
 use super::scripted::ScriptedCluster;
 use super::*;
 
-/// The directory of a stopped cluster with some data.
-fn written() -> TempDir {
+/// Returns the data directory of a stopped cluster that has committed some writes.
+fn populated_directory() -> TempDir {
     let mut all = ScriptedCluster::start(TempDir::new().unwrap());
     for shard in SHARDS {
         all.commit(shard, &create_vault(shard));
@@ -25,7 +25,7 @@ fn status(all: &ScriptedCluster, node: usize, shard: u64) -> Arc<crate::ReplicaS
 
 #[test]
 fn hibernated_shard_is_visible_and_opened_by_proposal() {
-    let mut all = ScriptedCluster::start_hibernated(written());
+    let mut all = ScriptedCluster::start_hibernated(populated_directory());
     for _ in 0..100 {
         all.step();
     }
@@ -59,7 +59,7 @@ fn hibernated_shard_is_visible_and_opened_by_proposal() {
 
 #[test]
 fn hibernated_shard_is_opened_by_read_or_wake() {
-    let mut all = ScriptedCluster::start_hibernated(written());
+    let mut all = ScriptedCluster::start_hibernated(populated_directory());
     all.nodes[1].handle.wake(ShardId(1));
     all.nodes[1].handle.wake(ShardId(77));
     let deadline_ms = all.nodes[2].handle.now().monotonic_ms + 10_000;
@@ -74,7 +74,7 @@ fn hibernated_shard_is_opened_by_read_or_wake() {
 
 #[test]
 fn hibernated_shard_starts_from_disk_state() {
-    let mut all = ScriptedCluster::start_hibernated(written());
+    let mut all = ScriptedCluster::start_hibernated(populated_directory());
     let replicas = NODES.map(|id| Replica { replica_id: ReplicaId(id), node: NodeId(id) });
     let stale = ReplicaBoot::new_shard(ShardId(1), ReplicaId(1), replicas.to_vec());
     let applied = status(&all, 0, 1).applied;

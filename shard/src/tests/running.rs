@@ -222,7 +222,7 @@ pub(super) fn left_behind() -> (RunningCluster, u64, u64) {
     let victim = all.leader(1).unwrap_or(1);
     let last = SHARDS.map(|shard| all.status(victim, shard).last_index);
     all.kill(victim);
-    // One after the other, because concurrent commands share an entry.
+    // Commit sequentially, because concurrent commands would share one log entry.
     let mut written = 20;
     wait_until("the other nodes have truncated their logs", || {
         all.commit(&writes(written, 1));
@@ -265,7 +265,7 @@ fn shutdown_rejects_waiting_callers() {
     let mut all = RunningCluster::start();
     all.commit(&SHARDS.map(|shard| (shard, create_vault(shard))));
     let leader = all.leader(1).unwrap_or(1);
-    // Alone, the leader cannot commit.
+    // Without its followers, the leader cannot commit.
     for node in NODES.into_iter().filter(|&node| node != leader) {
         all.kill(node);
     }

@@ -256,7 +256,7 @@ fn lease_serves_a_steady_load_without_waiting_and_expires_in_a_pause() {
     assert_eq!(leader.begin_lease_read(shard), None, "no read has acquired a lease yet");
     leader.read(shard, u64::MAX, Box::new(drop));
     all.step_until("a lease", |_| leader.begin_lease_read(shard).is_some());
-    // Two seconds.
+    // Run for two seconds of simulated time.
     for _ in 0..200 {
         let read = leader.begin_lease_read(shard).expect("reads renew the lease");
         assert!(read.is_applied && leader.confirm_lease_read(shard, read));
@@ -284,7 +284,7 @@ fn point_read_retries_after_concurrent_write() {
     });
     assert_eq!(seen, Ok((1, true)));
     assert_eq!(reader.tip(vault).unwrap().height, 1);
-    // As destruction and the first step of an installation do.
+    // Delete the vault's row, as replica destruction and the first step of a snapshot installation do.
     let (key, value) = (vault_row_key(vault), None);
     let row = crate::RowWrite { family: Family::Vaults, key, value };
     all.leader(1).unwrap().store.write(&[row]).unwrap();
@@ -376,7 +376,7 @@ fn admission_rejects_requests_over_the_byte_limit() {
     let large = large_write(1);
     for _ in 0..=limit / large.len() {
         let (reply, completion) = reply_slot();
-        // Never in the log: the deadline has passed when the step runs.
+        // The proposal never reaches the log, because its deadline has passed when the step runs.
         leader.handle.propose(ShardId(1), large.clone(), 0, completion);
         replies.push(reply);
     }

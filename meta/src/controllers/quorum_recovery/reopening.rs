@@ -134,7 +134,7 @@ fn open(
     row: &VaultRow,
 ) -> Poll<Result<(), String>> {
     if cx.read(|node| node.is_corrupt(recovery.shard, vault)) {
-        // A command for it would stop the whole shard.
+        // Proposing a command for a corrupt vault would stop the shard's state machine.
         error!(%vault, "vault is corrupt and remains unavailable");
         return Ok(Ok(()));
     }

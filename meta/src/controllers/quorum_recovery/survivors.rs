@@ -41,7 +41,7 @@ pub struct LostShard {
     pub survivors: Vec<Survivor>,
 }
 
-/// A node's replicas; `None` if it did not respond.
+/// The replica states that a node reported; `None` if it did not respond.
 type Described = Option<Vec<(ShardId, DescribedReplica)>>;
 
 /// Plans the recovery from the loss of these nodes: returns the shards that have no quorum without them, and the command

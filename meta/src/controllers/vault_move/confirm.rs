@@ -95,7 +95,7 @@ fn read_confirmation(
     Ok(confirmation)
 }
 
-/// Why the vault cannot be moved in its local state, if it cannot.
+/// Returns the reason why the vault's local state prevents a move, if any.
 fn blocker(row: &VaultRow, source: ShardId) -> Option<&'static str> {
     // A vault that was released but never adopted may move, because it has no other way to get an owner.
     if row.owner != source {

@@ -19,7 +19,7 @@ enum ModelEvent {
     Activity(prop::sample::Index, bool),
     /// Another voter is elected.
     Elected(prop::sample::Index),
-    /// Clients write.
+    /// Clients append this many entries to the log.
     Written(u64),
     /// Adds this many replicas and removes those whose bit is set. During a change, only incoming replicas are removed.
     Change(u64, u8),
@@ -27,7 +27,7 @@ enum ModelEvent {
     StalePoll(prop::sample::Index),
 }
 
-fn happening() -> impl Strategy<Value = ModelEvent> {
+fn any_event() -> impl Strategy<Value = ModelEvent> {
     let index = any::<prop::sample::Index>;
     prop_oneof![
         2 => (0..2000u64).prop_map(ModelEvent::Progress),
@@ -192,7 +192,7 @@ impl Model {
         view.leader = id;
     }
 
-    fn happens(&mut self, happening: &ModelEvent) {
+    fn apply_event(&mut self, happening: &ModelEvent) {
         let view = &mut self.view;
         match happening {
             ModelEvent::Progress(entries) => {
@@ -254,7 +254,7 @@ impl Model {
         self.made += add;
         change(&mut entity, &new, |one| go.contains(&one.replica_id));
         self.history.push(entity);
-        // Another voter set needs another bundle and another link.
+        // A new voter set requires a new trust bundle and link.
         self.is_link_stored = false;
     }
 }
@@ -264,11 +264,11 @@ proptest! {
     fn membership_converges_to_entity_under_any_events(
         id in 0..=1u64,
         voters in 1..=5u64,
-        happenings in prop::collection::vec(happening(), 0..120),
+        happenings in prop::collection::vec(any_event(), 0..120),
     ) {
         let mut model = Model::new(id, voters);
         for happening in &happenings {
-            model.happens(happening);
+            model.apply_event(happening);
             let current = model.entity().clone();
             model.poll(&current);
         }

@@ -67,7 +67,7 @@ fn transit_shard_blocker_names_the_node() {
     assert_eq!(waits(&cluster), std::slice::from_ref(&away));
     assert_eq!(check(&cluster), Err(away));
     cluster.down.clear();
-    // Enough for a shard without data.
+    // The disk is only large enough for an empty shard.
     cluster.disk_bytes = 1 << 29;
     cluster.wait(700);
     let full = PlanBlocker::NodeFull { shard: ShardId(2), node: NodeId(4) };

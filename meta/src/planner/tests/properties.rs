@@ -47,7 +47,7 @@ fn has_cycle(before: &[Arc<ShardEntity>], changes: &[ReplicaChange]) -> bool {
 }
 
 /// Number of replica copies that were made for rebalancing.
-fn even_copies(changes: &[ReplicaChange]) -> usize {
+fn rebalancing_copies(changes: &[ReplicaChange]) -> usize {
     let is_even = |change: &&ReplicaChange| {
         matches!(change.reason, PlanReason::Zone | PlanReason::Bytes | PlanReason::Writes)
     };
@@ -65,7 +65,7 @@ proptest! {
         let shards = cluster.shards.clone();
         let changes = cluster.run();
         prop_assert!(!has_cycle(&shards, &changes), "{:?}", written(&changes));
-        prop_assert!(even_copies(&changes) <= cluster.replicas().iter().sum());
+        prop_assert!(rebalancing_copies(&changes) <= cluster.replicas().iter().sum());
         for shard in 0..count {
             let index = shard as usize;
             let voters = cluster.voters(shard).len();
@@ -170,10 +170,10 @@ fn planner_moves_no_replica_for_small_gain() {
     cluster.add_shard(&[3, 4, 8], 166 << 20, 684);
     cluster.wait(700);
     let changes = cluster.run();
-    assert!(even_copies(&changes) <= 3, "{:?}", written(&changes));
+    assert!(rebalancing_copies(&changes) <= 3, "{:?}", written(&changes));
 }
 
-/// 1,000 nodes in three zones, the last hundred of them empty, and 100,000 shards, evenly on the others.
+/// Builds 1,000 nodes in three zones, with 100,000 shards spread evenly over the first 900 nodes.
 fn large_cluster() -> Cluster {
     let zones: Vec<&str> = ["a", "b", "c"].into_iter().cycle().take(1000).collect();
     let mut cluster = Cluster::new(&zones);

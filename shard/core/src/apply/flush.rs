@@ -32,8 +32,8 @@ impl LoadedVault {
         Ok(())
     }
 
-    /// Writes the tree's changed pages and moves the anchor. The previous anchor and the pages that only it references
-    /// stay, for proofs at earlier heights.
+    /// Writes the tree's dirty pages and records the new root (anchor). The previous root and its pages are kept for
+    /// proofs at earlier heights.
     fn flush_tree(&mut self, vault: VaultRef, rows: &mut Vec<RowWrite>) {
         let retired_height = self.row.height;
         let mut put = |key, value| {
@@ -59,7 +59,7 @@ impl LoadedVault {
         );
         let before = std::mem::replace(&mut self.row.tree_anchor, anchor);
         assert!(before.height <= self.row.height, "an anchor never moves back");
-        // Genesis needs no anchor row: its one key is known.
+        // The genesis tree needs no stored root, because its only key is known.
         if before.height > 0 && before.height < self.row.height {
             put(tree_anchor_key(vault, before.height), before.encode());
         }
@@ -137,8 +137,8 @@ impl<'a> Pruning<'a> {
         Ok(floor)
     }
 
-    /// Deletes the oldest anchor, and the pages that the next one does not use, as long as the next one also covers the
-    /// floor. The oldest anchor that is kept therefore always has all its pages.
+    /// Deletes the oldest flushed root (anchor) and the pages that only it references, as long as the next root also
+    /// covers the history floor. Every retained root therefore keeps all its pages.
     fn delete_old_pages(&mut self, stored: &VaultRow, floor: u64) -> Result<(), ReadFault> {
         let anchors = Anchors { view: self.view, vault: self.vault, row: stored };
         let Some(mut oldest) = anchors.at_or_above(0)? else { return Ok(()) };

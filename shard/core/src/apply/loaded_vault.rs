@@ -31,7 +31,7 @@ pub(crate) struct LoadedVault {
     pub tree: StateTree,
     /// Time of the block at the session floor, if it is loaded.
     pub session_floor_time_ns: Option<u64>,
-    /// Changed keys since the tree was flushed.
+    /// Number of keys changed since the last tree flush.
     pub keys_since_flush: u64,
     /// The header and inclusion path of the last block that was proved as the tip.
     pub proved_tip: Option<Box<StateProof>>,

@@ -99,7 +99,7 @@ fn visible(slots: &Slots, target: Target, moment: Moment) -> Option<&LiveRow> {
 }
 
 fn check(condition: &Condition, visible: Option<&LiveRow>) -> Result<(), FailedCondition> {
-    // An absent key has no version and no value, not even 0 or the empty one.
+    // An absent key matches no version or value, including version 0 and the empty value.
     let missing_or = |other| if visible.is_none() { FailedCondition::KeyNotFound } else { other };
     let (holds, failed) = match condition {
         Condition::NotExists => (visible.is_none(), FailedCondition::KeyExists),

@@ -25,7 +25,7 @@ pub(crate) struct SessionLimits {
 }
 
 impl SessionLimits {
-    /// The time between two blocks, capped.
+    /// Caps the time between two blocks that counts towards the expiry of idempotency keys.
     fn counted_ns(self, passed_ns: u64) -> u64 {
         passed_ns.min(self.retention_ns.div_ceil(RETENTION_BLOCKS_MIN))
     }
@@ -72,7 +72,7 @@ pub(super) fn evict_keys(
     }
 }
 
-/// Raises the floor by a block and subtracts the capped time between the two blocks from the age.
+/// Advances the session floor by one block, and subtracts the capped time between the two blocks from the session age.
 fn raise_session_floor(
     batch: &mut VaultBatch,
     limits: SessionLimits,

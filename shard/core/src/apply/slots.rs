@@ -189,7 +189,7 @@ impl Slots {
         Ok(())
     }
 
-    /// Inserts a key that a new vault starts with.
+    /// Inserts a key of a new vault's genesis state.
     pub(crate) fn insert_genesis_key(
         &mut self,
         key: StateKey,

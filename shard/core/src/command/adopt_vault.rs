@@ -20,9 +20,9 @@ use crate::apply::vault_batch::VaultBatch;
 use crate::quorum_recovery::closed_row;
 use crate::rows::{OwnedRow, OwnedState, VaultRow};
 
-/// Version of the body of a shard that takes a vault back.
+/// Body version for a shard that re-adopts its own vault after an aborted move.
 const VERSION_BACK: u8 = 1;
-/// Version of the body with the vault's last block.
+/// Body version that includes the released vault's tip.
 const VERSION_RELEASED: u8 = 2;
 /// Body prefix for a vault that is adopted during a quorum recovery.
 const VERSION_CLOSED: u8 = 3;

@@ -84,7 +84,7 @@ mod tests {
     }
 
     /// Returns a machine with two vaults that have rows in every column family.
-    fn full() -> Machine {
+    fn populated_machine() -> Machine {
         let mut machine =
             Machine::with(ApplyConfig { tree_flush_blocks: 4, ..ApplyConfig::default() });
         machine.commands(&[create_vault(OTHER)]);
@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn purge_leaves_only_the_vault_row() {
-        let mut machine = full();
+        let mut machine = populated_machine();
         let other = rows_of(&machine, OTHER);
         machine.commands(&[delete()]);
         let ended = machine.vault_row(vault());
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn purged_vault_rejects_writes_and_recreation() {
-        let mut machine = full();
+        let mut machine = populated_machine();
         machine.commands(&[delete(), purge()]);
         for _ in 0..2 {
             let put = command(vault(), &write(&[set("a", "1")]));
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn purge_requires_deleted_vault_and_current_owner() {
-        let mut machine = full();
+        let mut machine = populated_machine();
         let before = rows_of(&machine, vault());
         let wrong = OwnerEpoch(EPOCH.0 + 1);
         let results = machine.commands(&[purge(), purge_at(wrong)]);
@@ -169,7 +169,7 @@ mod tests {
     #[test]
     fn purge_discards_writes_of_the_same_entry_or_batch() {
         let put = |key| command(vault(), &keyed(200, &[set(key, "late")]));
-        let mut machine = full();
+        let mut machine = populated_machine();
         let height = machine.vault_row(vault()).height;
         let results = machine.commands(&[put("a"), delete(), purge(), put("b")]);
         assert!(matches!(results[0], CommandResult::Write(_)), "{results:?}");
@@ -177,7 +177,7 @@ mod tests {
         assert_eq!(rows_of(&machine, vault()), [0; 5]);
         assert_eq!(machine.vault_row(vault()).height, height + 1, "its last block counts");
 
-        let mut machine = full();
+        let mut machine = populated_machine();
         let commands = [vec![put("a")], vec![delete()], vec![purge()], vec![put("b")]];
         let entries: Vec<_> = commands.iter().map(|commands| machine.entry(commands)).collect();
         machine.apply_batch(&entries);
@@ -208,7 +208,7 @@ mod tests {
     fn purge_result_is_independent_of_history_retention() {
         let rows = |history_blocks| {
             let config = ApplyConfig { tree_flush_blocks: 1, history_blocks, ..Default::default() };
-            let mut machine = full();
+            let mut machine = populated_machine();
             machine.config = config;
             machine.restart();
             for batch in 0..10u8 {
@@ -224,7 +224,7 @@ mod tests {
 
     #[test]
     fn replayed_entries_purge_once() {
-        let mut machine = full();
+        let mut machine = populated_machine();
         machine.commands(&[delete()]);
         let before = machine.rows.clone();
         let entry = machine.entry(&[purge()]);

@@ -248,7 +248,7 @@ pub(super) fn record_recovery(recovery: &Recovery, block: &BlockBuilder, batch: 
     };
     let created_height = batch.slots.live(slot).map_or(block.height(), |live| live.created_height);
     let live = LiveRow::new(created_height, block.height(), 0, &descriptor.encode());
-    // It is the only operation of its block.
+    // A recovery is the only operation of its block, so its transaction index is 0.
     batch.slots.replace(slot, Some(live), 0);
     batch.slots.keep();
 }

@@ -35,7 +35,7 @@ pub(super) fn broken_rule(
     Ok(rules.into_iter().find(|(holds, _)| !holds).map(|(_, rule)| rule))
 }
 
-/// All transactions have the time of their log entry. The block has that time too, unless block time stood still.
+/// Checks that every transaction has its log entry's time, as does the block unless block time was held back.
 fn has_valid_times(block: &SavedBlock, tip: &BlockHeader) -> bool {
     let Some(first) = block.transactions.first() else { return false };
     let (entry_ns, block_ns) = (first.timestamp_ns, block.header.timestamp_ns);
@@ -44,7 +44,7 @@ fn has_valid_times(block: &SavedBlock, tip: &BlockHeader) -> bool {
         && (block_ns == entry_ns || block_ns == entry_ns.max(tip.timestamp_ns))
 }
 
-/// Within one shard's log, term and index do not go back. A recovery may begin another log.
+/// Checks that term and index do not decrease within one shard's log. A recovery may start a new log.
 fn follows_in_log(header: &BlockHeader, tip: &BlockHeader) -> bool {
     // Writes may follow a genesis or a recovery in the same entry.
     let shares_entry = header.index == tip.index && (tip.height == 0 || tip.is_recovery());

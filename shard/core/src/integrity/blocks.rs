@@ -50,7 +50,8 @@ impl<'a> Check<'a> {
             let (header, bytes) = match read_header(bytes, self.vault, height) {
                 Ok(found) => found,
                 Err((kind, what)) => {
-                    // Nothing is left to compare the next headers with. Later transactions are still checked.
+                    // The chain is broken, so later headers cannot be linked to it. Their transactions are still
+                    // checked.
                     if chain.take().is_some() {
                         self.issue(height, kind, what)?;
                     }

@@ -12,8 +12,8 @@ use crate::view::{Family, MemoryRows, RowWrite};
 
 const BLOCKS: u64 = 40;
 
-/// A vault with entities and relationships, some changed and some deleted again.
-fn whole() -> MemoryRows {
+/// Builds an intact vault with entities and relationships, some of them updated or deleted.
+fn intact_rows() -> MemoryRows {
     let mut machine = Machine::new();
     for number in 1..=BLOCKS {
         let mut operations = vec![
@@ -37,8 +37,8 @@ fn put(rows: &mut MemoryRows, family: Family, key: Vec<u8>, value: Option<Vec<u8
     rows.write([RowWrite { family, key, value }]);
 }
 
-/// A row with its last byte changed.
-fn with_other_end(rows: &mut MemoryRows, family: Family, key: Vec<u8>) {
+/// Corrupts the last byte of a row.
+fn corrupt_last_byte(rows: &mut MemoryRows, family: Family, key: Vec<u8>) {
     let mut value = rows.get(family, &key).unwrap().expect("the row is there");
     *value.last_mut().unwrap() ^= 1;
     put(rows, family, key, Some(value));
@@ -46,7 +46,7 @@ fn with_other_end(rows: &mut MemoryRows, family: Family, key: Vec<u8>) {
 
 #[test]
 fn check_of_intact_vault_finds_no_issues() {
-    let rows = whole();
+    let rows = intact_rows();
     for is_full in [false, true] {
         assert_eq!(checked(&rows, is_full), []);
     }
@@ -66,8 +66,8 @@ fn check_detects_changed_and_missing_rows() {
         (Family::Blocks, block_log_node_key(vault(), node), (7, BlockLog)),
     ];
     for (family, row_key, found) in changed {
-        let mut rows = whole();
-        with_other_end(&mut rows, family, row_key);
+        let mut rows = intact_rows();
+        corrupt_last_byte(&mut rows, family, row_key);
         assert_eq!(checked(&rows, false), [found]);
         assert!(checked(&rows, true).contains(&found));
     }
@@ -77,11 +77,11 @@ fn check_detects_changed_and_missing_rows() {
         (Family::Latest, key("key/05"), (BLOCKS, StateRoot)),
     ];
     for (family, row_key, found) in missing {
-        let mut rows = whole();
+        let mut rows = intact_rows();
         put(&mut rows, family, row_key, None);
         assert_eq!(checked(&rows, false), [found]);
     }
-    let mut rows = whole();
+    let mut rows = intact_rows();
     let header = rows.get(Family::Blocks, &block_header_key(vault(), 3)).unwrap();
     put(&mut rows, Family::Blocks, block_header_key(vault(), 9), header);
     assert_eq!(checked(&rows, false)[0], (9, Chain));
@@ -113,7 +113,7 @@ fn forge_state_root(rows: &mut MemoryRows) {
 
 #[test]
 fn check_detects_self_consistent_forged_chain() {
-    let mut rows = whole();
+    let mut rows = intact_rows();
     forge_state_root(&mut rows);
     assert_eq!(checked(&rows, false), [(BLOCKS, IssueKind::StateRoot)]);
     let found = checked(&rows, true);
@@ -127,7 +127,7 @@ fn check_detects_self_consistent_forged_chain() {
 
 #[test]
 fn snapshot_with_next_page_id_out_of_range_is_rejected() {
-    let rows = whole();
+    let rows = intact_rows();
     let mut row = vault_row(&rows, vault()).unwrap();
     assert!(verify(&rows, vault(), &row).is_ok());
     for next_page_id in [0, u64::MAX] {
@@ -143,7 +143,7 @@ fn check_limits_number_of_issues() {
     machine.commit(&keys.iter().map(|key| set(key, "1")).collect::<Vec<_>>());
     for key in &keys {
         let key = latest_key(vault(), StateKey::entity(key).as_bytes());
-        with_other_end(&mut machine.rows, Family::Latest, key);
+        corrupt_last_byte(&mut machine.rows, Family::Latest, key);
     }
     assert_eq!(checked(&machine.rows, false).len(), ISSUES_MAX);
 }

@@ -281,7 +281,7 @@ impl Cluster {
         }
     }
 
-    /// Work on snapshots, whose results may be held back.
+    /// Executes snapshot effects, whose results the test may delay.
     fn execute_slow(&mut self, id: u64, effects: &mut Effects) -> Vec<Input> {
         let node = self.nodes.get_mut(&id).expect("known node");
         let mut slow = Vec::new();
@@ -391,7 +391,7 @@ impl Cluster {
         self.start(id);
     }
 
-    /// A replica's state machine stops, or only some rows cannot be read.
+    /// Reports a replica as corrupt, with its state machine either stopped or still running.
     fn corruption(&mut self, id: u64, shard: u64, is_stopped: bool) {
         let shard = ShardId(shard);
         self.step(id, vec![Input::Corrupt { shard, is_stopped }]);
@@ -790,7 +790,7 @@ fn leadership_transfer_queues_proposals_up_to_one_mebibyte() {
     let unreachable = leader % 3 + 1;
     cluster.cut.insert(unreachable);
     cluster.transfer(leader, 0, unreachable);
-    // The second one would not fit into what is left, and neither would a single one of more than a mebibyte.
+    // The queue accepts a proposal that overshoots its 1 MiB limit, and rejects the one after it.
     let texts = ["a", "b", "c"].map(|letter| letter.repeat(900_000));
     for text in &texts {
         cluster.propose(leader, 0, text);
@@ -957,14 +957,14 @@ fn leadership_transfer_to_preferred_voter_backs_off() {
     let mut times = 0;
     for _ in 0..2_000 {
         if cluster.leader(0) == Some(preferred) {
-            // As if the node were about to leave the shard.
+            // Transfer leadership away, as if the node were being removed from the shard.
             cluster.transfer(preferred, 0, other);
             cluster.deliver();
             times += 1;
         }
         cluster.tick(1);
     }
-    // Every 40 ticks would be 50 times at least.
+    // Without backoff, one transfer every 40 ticks would add up to at least 50 transfers.
     assert!((3..=10).contains(&times), "{times}");
 }
 

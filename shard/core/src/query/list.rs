@@ -19,12 +19,11 @@ use crate::rows::{
 };
 use crate::view::{Family, StateView, try_scan};
 
-/// Keys that are read together when a list at an earlier height starts: a bucket of the state tree and the key that
-/// ends it.
+/// Initial chunk size of a historical list, in keys: one bucket of the state tree plus the key that ends it.
 const CHUNK_KEYS_MIN: usize = 17;
-/// Keys that are read together once a list turns out to be long.
+/// Maximum chunk size of a list, in keys.
 const CHUNK_KEYS_MAX: usize = 1024;
-/// Unused rows of one key that are read before the rest of them is skipped.
+/// Number of irrelevant history rows of one key that are read before seeking past the rest.
 const IDLE_ROWS_MAX: usize = 8;
 /// Approximate limit of rows read for one page: a fifth of a second's work. A page that ends there has a cursor.
 pub const PAGE_ROWS_MAX: usize = 200_000;
@@ -452,8 +451,8 @@ enum HistoryStep {
 /// Relationships of one resource that are skipped one by one; then the list seeks past the rest. A seek costs about as
 /// much as reading this many rows.
 const ROWS_PASSED_MAX: usize = 16;
-/// Sorts after the separator between the parts of a state key, so that `resource ‖ this` is after all relationships of
-/// the resource and before the next one.
+/// A byte that sorts after the state key separator. Appended to a resource, it gives a key after all of that resource's
+/// relationships and before the next resource.
 const BEHIND_SEPARATOR: u8 = 0x01;
 
 /// Parameters of a query that lists resources.
@@ -481,7 +480,7 @@ pub fn resources(
     let list = list.with_rows(limits.rows_max);
     let mut page = PageBuilder::new(height, limits);
     let mut from = match limits.after {
-        Some(last) if last.starts_with(&prefix) => behind(last),
+        Some(last) if last.starts_with(&prefix) => key_after_resource(last),
         _ => prefix.clone(),
     };
     loop {
@@ -503,8 +502,8 @@ enum Step {
     End,
 }
 
-/// The cursor after which the list continues, if `last` was the last key read: the whole resource, if it is on the
-/// page. Otherwise none of its relationships read so far existed at the list's height, but later ones may have.
+/// Returns the cursor for the next page, given the last key read. If that key's resource is on the page, the cursor
+/// skips the whole resource. Otherwise it resumes within the resource, whose later relationships may still be visible.
 fn cursor(last: Vec<u8>, page: &PageBuilder<String>) -> Vec<u8> {
     match StateKey::as_relationship(&last) {
         Some((resource, ..)) if last[..1 + resource.len()] == *page.last_key() => {
@@ -515,7 +514,7 @@ fn cursor(last: Vec<u8>, page: &PageBuilder<String>) -> Vec<u8> {
 }
 
 /// The key where the next resource starts; for a relationship's key, where the next relationship starts.
-fn behind(resource_key: &[u8]) -> Vec<u8> {
+fn key_after_resource(resource_key: &[u8]) -> Vec<u8> {
     [resource_key, &[BEHIND_SEPARATOR]].concat()
 }
 
@@ -535,7 +534,7 @@ fn collect(
             if passed < ROWS_PASSED_MAX {
                 return Ok(ControlFlow::Continue(()));
             }
-            next = Some(behind(&current));
+            next = Some(key_after_resource(&current));
             return Ok(ControlFlow::Break(()));
         }
         if page.is_full() {

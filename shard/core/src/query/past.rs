@@ -145,7 +145,7 @@ fn open_tree(state: &StateAt<'_>, keys_max: usize) -> Result<StateTree, QueryErr
 /// A replay of blocks from a flushed state tree root (anchor) to a target height.
 struct ReplayPath {
     anchor: TreeAnchor,
-    /// Blocks in between whose bodies are still to be read.
+    /// First block whose body has not been read yet.
     from: u64,
     to: u64,
     keys: BTreeSet<StateKey>,

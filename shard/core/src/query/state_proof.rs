@@ -93,7 +93,7 @@ pub(crate) struct StateAt<'a> {
 }
 
 impl<'a> StateAt<'a> {
-    /// Header, inclusion and consistency. Fails if a size is not one that the block log had since this block.
+    /// Builds the header, inclusion and consistency proofs. Fails if a log size is out of range for this block.
     pub(crate) fn in_log(&self, sizes: LogSizes) -> Result<StateProof, QueryError> {
         let StateAt { view, vault, row, height } = *self;
         let log_size = sizes.log_size.unwrap_or(row.log_size);
@@ -119,7 +119,7 @@ impl<'a> StateAt<'a> {
         })
     }
 
-    /// Proves the state with what a tree of it holds for each key.
+    /// Proves the presence or absence of each key, using the state tree of this height.
     pub(crate) fn prove(
         &self,
         tree: &mut StateTree,

@@ -12,11 +12,11 @@ use crate::view::MemoryRows;
 
 mod lists;
 
-/// Limits that end no page.
+/// Page limits high enough to return every list in one page.
 const ALL: PageLimits<'static> =
     PageLimits { after: None, items_max: 10_000, bytes_max: 1 << 20, rows_max: usize::MAX };
 
-/// More pages than any list here has.
+/// Upper bound on the number of pages of any list in these tests.
 const PAGES_MAX: usize = 10_000;
 
 fn entity_query(prefix: &str, at_height: Option<u64>, time_s: u64) -> EntityQuery<'_> {
@@ -32,7 +32,7 @@ fn relationship_query<'a>(
     RelationshipQuery { vault: vault(), resource, relation, subject, at_height }
 }
 
-/// All pages of a list. A page may end early only because of its row limit.
+/// Collects all pages of a list. A page may end early only because of its row limit.
 fn whole<T>(limits: PageLimits<'static>, page: impl Fn(PageLimits<'_>) -> Page<T>) -> Vec<T> {
     let (mut items, mut after) = (Vec::new(), None::<Vec<u8>>);
     for _ in 0..PAGES_MAX {
@@ -60,7 +60,7 @@ fn resources_of(related: &[Relationship], resource_type: &str) -> Vec<String> {
     names.filter(|name| name.starts_with(&prefix)).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-/// Rows that count how many of them are read.
+/// A view that counts the rows read from it.
 struct CountedRows<'a> {
     rows: &'a MemoryRows,
     read: AtomicUsize,

@@ -105,7 +105,7 @@ mod tests {
     }
 
     /// A replica with an entry that is being applied, and one that is being written.
-    fn busy() -> (RaftReplica, Persist) {
+    fn replica_with_pending_io() -> (RaftReplica, Persist) {
         let mut replica = replica();
         let first = append(&mut replica, 6);
         let effects = durable(&mut replica, &first);
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn stop_waits_for_disk_and_apply_and_sends_nothing() {
-        let (mut replica, second) = busy();
+        let (mut replica, second) = replica_with_pending_io();
         replica.propose(Token(1), Vec::new(), 1_000);
         replica.read(Token(2), 1_000);
         let effects = collected(&mut replica, RaftReplica::stop);
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn stop_does_not_wait_for_failed_state_machine() {
-        let (mut replica, second) = busy();
+        let (mut replica, second) = replica_with_pending_io();
         collected(&mut replica, RaftReplica::stop);
         assert!(durable(&mut replica, &second).stopped.is_empty());
         let effects = collected(&mut replica, |replica| replica.corrupt(true));

@@ -210,7 +210,7 @@ impl RaftReplica {
             }
         }
         self.conf_durability = match self.raw.raft.state {
-            // A change was committed since the term began.
+            // A membership change was committed in this term and still has to be made durable.
             StateRole::Leader if self.conf_durability == ConfDurability::Due => ConfDurability::Due,
             // The first entry of a leader's own term also commits all earlier ones.
             StateRole::Leader => ConfDurability::At(self.raw.raft.raft_log.last_index()),

@@ -42,7 +42,7 @@ pub(super) struct LeaderVerification {
 
 struct UnknownLeader {
     leader: (u64, NodeId),
-    /// Ticks since its first message, or since a member last named a leader.
+    /// Ticks since the unknown leader's first message, or since a member last reported a leader.
     ticks: usize,
     /// Ticks since the unknown leader's last message.
     ticks_since_contact: usize,
@@ -88,7 +88,7 @@ impl LeaderVerification {
         self.known.insert(leader, node);
     }
 
-    /// The replica table changed: the previous leaders may not lead now.
+    /// Clears the confirmed leaders after the replica table has changed, because they may no longer lead.
     pub(super) fn forget(&mut self) {
         self.known.clear();
     }

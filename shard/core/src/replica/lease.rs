@@ -39,7 +39,7 @@ impl LeaseState {
         self.granted = self.requested.take();
     }
 
-    /// Ends the lease, and that of the outstanding round: their quorums may not be quorums of the new members.
+    /// Revokes the current and the pending lease, because their quorums may not be quorums of the new configuration.
     pub(super) fn revoke(&mut self) {
         (self.requested, self.granted) = (None, None);
     }
@@ -105,7 +105,8 @@ impl RaftReplica {
         }
     }
 
-    /// True if a request for a vote or pre-vote must be ignored. One of an earlier term only gets a rejection.
+    /// True if a vote or pre-vote request must be ignored. Requests from earlier terms are exempt, since Raft rejects
+    /// them.
     pub(super) fn is_vote_embargoed(&self, message: &Message, now_ms: u64) -> bool {
         let kind = message.get_msg_type();
         matches!(kind, MessageType::MsgRequestVote | MessageType::MsgRequestPreVote)

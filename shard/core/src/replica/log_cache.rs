@@ -39,9 +39,9 @@ struct Mark {
     first: u64,
     last: u64,
     bytes: u64,
-    /// When the first of them was proposed, Unix nanoseconds; 0 if unknown.
+    /// Proposal time of the run's first entry in Unix nanoseconds; 0 if unknown.
     time_ns: u64,
-    /// The run was on disk at the start: its size is only an estimate, and is not mixed with exact ones.
+    /// True if the run was on disk at startup. Its size is then an estimate, and is not merged with exact sizes.
     is_estimate: bool,
 }
 

@@ -37,9 +37,9 @@ const ADDED_MAX: usize = 64;
 pub(super) enum ConfDurability {
     /// This replica does not lead.
     Unknown,
-    /// An entry must be proposed.
+    /// The leader still has to propose an entry to make the configuration durable.
     Due,
-    /// The entry at this index makes every member know that the change is committed.
+    /// Once the entry at this index commits, a quorum durably knows that the change is committed.
     At(u64),
 }
 
@@ -162,8 +162,8 @@ impl RaftReplica {
             // A leader that is removed from its shard does not step down automatically (raft-rs pitfall 14).
             MemberChange::LeaveJoint if is_joint && conf.voters.contains(&self.replica_id.0) => {}
             MemberChange::Follow if !is_joint && epoch > conf.epoch => {
-                // It votes already, so nothing changes. Without any change it would be a request to leave a joint
-                // configuration, whatever its context.
+                // Re-add this voter as a no-op, because raft-rs treats an empty change as a request to leave a joint
+                // configuration.
                 out.context = encode_context(&[], epoch);
                 out.changes.push(single(ConfChangeType::AddNode, self.replica_id.0));
             }
@@ -212,9 +212,9 @@ impl RaftReplica {
             if entry.kind == EntryKind::Normal {
                 continue;
             }
-            // Corrupted since it was accepted: apply finds no resulting membership for it and stops.
+            // The entry was corrupted after it was accepted. Apply will find no membership for it and stop.
             let Some((change, (added, epoch))) = read_change(self.shard, entry) else { continue };
-            // A leader proposes only valid changes. An invalid one changes nothing, on every replica alike.
+            // Leaders propose only valid changes. Every replica treats an invalid one as a no-op.
             let conf = match self.has_room_for(&change) {
                 true => self.raw.apply_conf_change(&change).ok(),
                 false => None,
@@ -271,7 +271,7 @@ impl RaftReplica {
     }
 }
 
-/// Whether these bytes are a change that can be applied: every number in it is known, and so are the added members.
+/// True if the bytes decode to an applicable configuration change, with known enum values and valid new members.
 pub(super) fn is_change(data: &[u8]) -> bool {
     let Ok(change) = ConfChangeV2::decode(data) else { return false };
     let mut kinds = change.changes.iter().map(|one| one.change_type);

@@ -16,7 +16,7 @@ const IDLE_TICKS_MAX: u32 = 200;
 const STILL_TICKS_MAX: u32 = 24_000;
 /// The slowest tolerated installation rate, in bytes per tick.
 const BYTES_PER_TICK_MIN: u64 = 16 * 1024;
-/// Stricter versions of the two limits above, used while the log is too large.
+/// Stricter snapshot transfer timeout and minimum rate, used while the log is over its size limit.
 const CROWDED_TICKS_MAX: u32 = 1_200;
 const CROWDED_BYTES_PER_TICK_MIN: u64 = 256 * 1024;
 /// Maximum number of times that the same files are offered before new ones are created.
@@ -42,7 +42,7 @@ pub(super) enum Offer {
     Ready(Files),
     /// Raft has offered the snapshot to the member.
     Sent { files: Files, idle_ticks: u32 },
-    /// The member has installed them, and now gets the entries written since from the log.
+    /// The member has installed the snapshot, and is catching up from the log.
     Following { matched: u64, idle_ticks: u32, room: LogSizeLimits },
 }
 
@@ -92,7 +92,7 @@ pub(super) struct Log {
     pub(super) bytes: u64,
     /// Bytes by which the log may grow for any snapshot, however small.
     pub(super) reserve: u64,
-    /// A member with everything up to this index has caught up.
+    /// A member whose matched index has reached this value counts as caught up.
     pub(super) level_from: u64,
 }
 
@@ -253,7 +253,7 @@ impl Offers {
             }
             let is_over = files.is_over(log);
             if is_over {
-                // From here on, requests for a snapshot get a newer one.
+                // Do not offer these files again: the next request gets a newer snapshot.
                 files.attempts = ATTEMPTS_MAX;
             }
             match idle {

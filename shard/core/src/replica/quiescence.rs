@@ -111,7 +111,8 @@ impl RaftReplica {
             self.ticks_leaderless = self.ticks_leaderless.max(timeout);
             self.stagger_election_timeout();
         }
-        // It may vote immediately, but the rest of its timeout remains, or all followers would campaign together.
+        // The follower may vote immediately, but keeps the rest of its timeout so that followers do not campaign
+        // together.
         self.raw.raft.election_elapsed = self.ticks_leaderless.min(timeout);
     }
 
@@ -187,7 +188,7 @@ impl RaftReplica {
             }
             _ => self.note_activity(),
         }
-        // The response notifies the leader.
+        // No wake request is needed, because the response to this message notifies the leader.
         self.quiescence.is_wake_request_due &= !is_from_leader;
     }
 

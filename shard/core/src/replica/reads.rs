@@ -84,7 +84,7 @@ impl RaftReplica {
 
     /// Queues a read that got its index from a lease, and so needs no round.
     pub(crate) fn await_applied(&mut self, token: Token, index: u64) {
-        // Deadlines only keep reads out of rounds.
+        // No deadline is needed: deadlines only keep expired reads out of ReadIndex rounds.
         self.confirmed.push((index, vec![WaitingRead { token, deadline_ms: u64::MAX }]));
     }
 

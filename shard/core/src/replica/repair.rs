@@ -28,7 +28,7 @@ use ledger_types::{NodeId, ReplicaId};
 const TIMEOUTS_ALONE: usize = 6;
 /// Election timeouts without progress by any healthy member after which a corrupt leader steps down.
 const TIMEOUTS_STUCK: usize = 8;
-/// That timeout doubles each time the replica steps down, up to this many times, since the others may be no better.
+/// Maximum number of times that the step-down timeout doubles. It backs off because other replicas may be no better.
 const DOUBLINGS_MAX: u32 = 6;
 
 /// The status of a corrupt replica's state machine.
@@ -47,13 +47,13 @@ pub(super) struct Corruption {
     machine: Machine,
     /// The lowest index at which another replica's state is useful.
     wanted: u64,
-    /// Ticks beyond an election timeout without a leader.
+    /// Ticks without a leader, counted after the first election timeout.
     ticks_alone: usize,
     /// The leader tick at which the last leadership transfer was attempted.
     requested_at: Option<u32>,
     /// The term in which this replica leads, and the highest match index of a healthy member in that term.
     reached: (u64, u64),
-    /// Ticks since that index last advanced.
+    /// Ticks since the highest match index of a healthy member last advanced.
     ticks_stuck: usize,
     /// Number of times this replica has stepped down.
     times_stepped_down: u32,

@@ -74,7 +74,7 @@ impl RaftReplica {
         let raft = &self.raw.raft;
         let has_entry = raft.raft_log.match_term(index, term);
         if index == raft.raft_log.committed && !has_entry {
-            // No leader has committed another entry there, but raft would still restore it.
+            // The snapshot conflicts with a committed entry. Drop it, because raft-rs would restore it.
             return;
         }
         if message.term < raft.term || index < raft.raft_log.committed || has_entry {
@@ -155,7 +155,7 @@ impl RaftReplica {
                     self.incoming = None;
                 }
             }
-            // Fetched twice, after another one was offered in between: its files are in use.
+            // The snapshot was fetched twice and its files are in use, so they must not be discarded.
             Some(incoming) if incoming.manifest.id == id => {}
             _ if verified => effects.discards.push((self.shard, id)),
             _ => {}
@@ -257,7 +257,7 @@ impl RaftReplica {
         let log = Log {
             bytes: self.raw.store().cache.log_bytes(),
             reserve: self.log_reserve(),
-            // Well within the limits, so that the member does not need another snapshot soon.
+            // Require the member to be well within the log limits, so that it does not need another snapshot soon.
             level_from: self.over_cap(2),
         };
         // raft overlooks the acknowledgment of a snapshot if the member had acknowledged its last entry before, and would

@@ -32,7 +32,7 @@ fn durable_hard_state(boot: &ReplicaBoot) -> HardState {
 }
 
 /// Derives a distinct random seed for each shard and replica.
-fn first_random(seed: u64, shard: ShardId, replica_id: ReplicaId) -> u64 {
+fn replica_seed(seed: u64, shard: ShardId, replica_id: ReplicaId) -> u64 {
     split_mix(seed) ^ split_mix(shard.0).rotate_left(7) ^ split_mix(!replica_id.0)
 }
 
@@ -100,7 +100,7 @@ impl RaftReplica {
             leader_suspicion: LeaderSuspicion::default(),
             raw,
             config: config.clone(),
-            random: first_random(config.seed, shard, replica_id),
+            random: replica_seed(config.seed, shard, replica_id),
             election_timeout: 0,
             // Matches no real state, so that the first check generates a timeout.
             timeout_chosen_for: (0, StateRole::Leader, raft::INVALID_ID),

@@ -10,7 +10,7 @@ use crate::entry::{EntryKind, LogEntry};
 use crate::rows::ShardRow;
 use crate::snapshot::{SnapshotId, SnapshotManifest};
 
-/// Replicas with these IDs, each on the node with its number.
+/// Builds a replica table in which each replica is on the node with the same ID.
 pub(super) fn table(ids: impl IntoIterator<Item = u64>) -> Vec<Replica> {
     let replica = |id| Replica { replica_id: ReplicaId(id), node: NodeId(id) };
     ids.into_iter().map(replica).collect()
@@ -46,7 +46,7 @@ pub(super) fn report(
     effects
 }
 
-/// Makes a message an append of these entries to a new shard's log.
+/// Returns a function that turns a message into an append of these entries to a new shard's log.
 pub(super) fn with_entries(entries: Vec<eraftpb::Entry>) -> impl Fn(&mut Message) {
     move |message| {
         (message.index, message.log_term) = (5, 5);
@@ -54,7 +54,7 @@ pub(super) fn with_entries(entries: Vec<eraftpb::Entry>) -> impl Fn(&mut Message
     }
 }
 
-/// A message to replica 1.
+/// Builds a message addressed to replica 1.
 pub(super) fn to_first(from: u64, payload: Vec<u8>) -> RaftMessage {
     let (shard, from, to) = (ShardId(1), ReplicaId(from), ReplicaId(1));
     RaftMessage { shard, from, to, payload, ..RaftMessage::default() }
@@ -191,7 +191,7 @@ fn removed_leader_steps_down() {
         "a leader does not propose its own removal"
     );
 
-    // Its predecessor may still have proposed it.
+    // A previous leader may still have proposed this change.
     let entry = LogEntry {
         index: before,
         term: replica.status().term,
@@ -290,7 +290,7 @@ fn replica_that_lost_entries_votes_only_after_entry_of_later_term() {
     replica.campaign(0);
     replica.collect(Now::default(), &mut Effects::default());
     assert_eq!(replica.status().role, Role::Follower, "nor for itself");
-    // An entry of the term in which it lost entries is not enough, one of a later term is.
+    // Voting resumes only after the replica receives an entry from a term later than the one in which it lost entries.
     for (index, term, voted) in [(6, 6, 0), (7, 7, 2)] {
         report(&mut replica, 3, MessageType::MsgAppend, |message| {
             let entry = eraftpb::Entry { index, term, ..Default::default() };
@@ -316,7 +316,7 @@ fn missing_log_entry_truncates_log_without_panic() {
     replica.collect(Now::default(), &mut effects);
     replica.applied(7);
     let outstanding_io = replica.outstanding_io;
-    // As if raft had asked for entry 6.
+    // Simulate an outstanding fetch of entry 6.
     replica.outstanding_io += 1;
     replica.fetched(6, Vec::new(), &mut effects);
     let begins = effects.truncations.iter().map(|one| (one.index, one.replaced.is_some()));

@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     /// Returns the ticks before each of the next transfers, if leadership always comes back immediately.
-    fn rests(rest: &mut TransferBackoff, times: usize) -> Vec<u32> {
+    fn backoff_ticks(rest: &mut TransferBackoff, times: usize) -> Vec<u32> {
         let next = |_| {
             let mut ticks = 0;
             while !rest.is_over(40) {
@@ -71,8 +71,8 @@ mod tests {
     #[test]
     fn backoff_doubles_on_repeated_transfers_and_resets_when_idle() {
         let mut rest = TransferBackoff::default();
-        assert_eq!(rests(&mut rest, 9), [0, 40, 80, 160, 320, 640, 1280, 1280, 1280]);
+        assert_eq!(backoff_ticks(&mut rest, 9), [0, 40, 80, 160, 320, 640, 1280, 1280, 1280]);
         (0..8 * 1280).for_each(|_| rest.tick());
-        assert_eq!(rests(&mut rest, 3), [0, 40, 80]);
+        assert_eq!(backoff_ticks(&mut rest, 3), [0, 40, 80]);
     }
 }

@@ -14,14 +14,14 @@ use crate::effects::{Effects, TruncateLog};
 
 /// Ticks between checks of a log that hardly grows.
 const SAMPLE_TICKS: u32 = 20;
-/// Entries or bytes that make a truncation worthwhile immediately.
+/// Number of entries, or of bytes, at which the log is truncated without waiting.
 const BATCH_ENTRIES: u64 = 1024;
 const BATCH_BYTES: u64 = 1 << 20;
 /// Maximum number of a shard's entries deleted in one batch, to bound the batch's latency.
 const DELETED_PER_BATCH_MAX: u64 = 4096;
 /// While a snapshot is in progress, a log may grow by the snapshot's own size plus this many times its limit in bytes.
 const RESERVE_FACTOR: u64 = 4;
-/// Ticks after which even a single entry is deleted.
+/// Ticks after which the log is truncated even if only one entry can be deleted.
 const AGE_TICKS: u32 = 600;
 
 /// The log at the last truncation check.
@@ -33,7 +33,7 @@ pub(super) struct LogSample {
 }
 
 impl LogSample {
-    /// For a replica that starts with this applied index: its whole log is due for a check.
+    /// Returns the initial sample of a starting replica, whose whole log is due for a truncation check.
     pub(super) fn at_start(applied: u64) -> LogSample {
         LogSample { last_index: applied, applied, bytes: 0 }
     }
@@ -134,7 +134,7 @@ impl RaftReplica {
         let others = self.raw.raft.prs().iter().filter(|(id, _)| **id != self.replica_id.0);
         let needed = others.map(|(&id, progress)| match offers.floor(id) {
             Some(floor) => floor.max(progress.matched),
-            // No response since this term began, or in need of a snapshot: nothing more is deleted.
+            // The member has not responded in this term, or needs a snapshot, so keep the rest of the log for it.
             None => progress.matched.max(begins),
         });
         needed.min().unwrap_or(u64::MAX)

@@ -19,7 +19,7 @@ use crate::rejected_message::MessageFault;
 
 /// Upper bound on the growth of a shard's Raft term and log index per millisecond, as a base-2 logarithm.
 const GROWTH_PER_MS_LOG2: u32 = 16;
-/// Numbers up to this are always accepted, however early the clock.
+/// Terms and indexes up to this value are always accepted, regardless of the clock.
 const ALWAYS_ACCEPTED_MAX: u64 = 1 << 32;
 
 /// The highest term or index accepted now: no shard can have counted further since 1970. Raft continues from the
@@ -174,7 +174,7 @@ fn is_well_formed(message: &Message, term_and_index_max: u64) -> bool {
         return false;
     }
     match message.get_msg_type() {
-        // With a term it could not be forwarded to the leader.
+        // A ReadIndex request must have no term, or raft-rs could not forward it to the leader.
         MessageType::MsgReadIndex => message.term == 0 && message.entries.len() == 1,
         MessageType::MsgReadIndexResp => message.term != 0 && message.entries.len() == 1,
         // Raft treats an index beyond its log as one of term 0, and would accept the message (raft-rs pitfall 25).

@@ -50,7 +50,7 @@ impl LocalState {
 pub struct PromiseRow {
     /// The latest term seen.
     pub term: u64,
-    /// The last term in which it acknowledged entries that its log may have lost; 0 for none.
+    /// The last term in which the replica acknowledged entries that its log may have lost; 0 for none.
     pub lost_term: u64,
 }
 

@@ -8,7 +8,7 @@
 use ledger_proof::record::RECORD_LEN;
 use ledger_types::VaultRef;
 
-/// Ends an escaped key.
+/// Terminator of an escaped state key.
 const KEY_END: [u8; 2] = [0x00, 0x01];
 /// Sorts after [`KEY_END`] and before anything that continues an escaped key.
 const AFTER_KEY_END: [u8; 2] = [0x00, 0x02];

@@ -11,7 +11,7 @@ use super::prefix_end;
 
 /// Page ID reserved for anchor rows, which record each flush of the tree.
 const ANCHORS_ID: u64 = 0;
-/// The reserved page id of retired versions.
+/// Page ID reserved for the rows that record retired page versions.
 const RETIRED_ID: u64 = u64::MAX;
 
 /// Key of a tree page as written at a height.

@@ -87,7 +87,7 @@ impl SnapshotParts {
         }
     }
 
-    /// A copy without the row of this key.
+    /// Returns a copy of the snapshot without the row with this key.
     fn without(&self, family: Family, key: &[u8]) -> SnapshotParts {
         self.change(family, |rows| {
             let before = rows.len();
@@ -197,7 +197,7 @@ fn verify_rejects_invalid_framing() {
     corrupt.files[0].push(0);
     corrupt.fix(0);
     rejected!(corrupt, VerifyError::Framing { file: 0, .. });
-    // A length beyond all limits, and one beyond the file, allocate no memory.
+    // An oversized length, or one beyond the end of the file, must not cause an allocation.
     for value_len in [u32::MAX, 1 << 20] {
         let mut corrupt = whole.clone();
         corrupt.files[0][2..6].copy_from_slice(&value_len.to_be_bytes());
@@ -351,7 +351,7 @@ fn verify_checks_state_against_tip_root() {
     let key = latest_key(VAULTS[0], StateKey::entity("last").as_bytes());
     let other_value = whole.change(Family::Latest, |rows| value_at(rows, &key).push(7));
     found!(other_value, Record);
-    // Consistent with its record: only the root reveals the change.
+    // The forged value matches its record, so only the state root reveals the change.
     let lie = whole.change(Family::Latest, |rows| {
         let row = value_at(rows, &key);
         let record = Record::decode(&row[..93]).unwrap();
@@ -382,8 +382,8 @@ fn verify_checks_state_against_tip_root() {
         let changed = whole.change(Family::Tree, |rows| {
             let (key, value) = &mut rows[page];
             kind = split_tree_key(key);
-            // In a page's first hash, or an anchor's height. The position where a bucket's keys begin is in no hash,
-            // and leaves are looked up only in the newest tree.
+            // Corrupt a page's first hash, or the height of a flushed root. The offset of a bucket's keys is not
+            // covered by any hash, and leaves are looked up only in the newest tree.
             match value.get_mut(8) {
                 Some(byte) => *byte ^= 1,
                 None => value.push(1),
@@ -398,7 +398,7 @@ fn verify_checks_state_against_tip_root() {
                 (rows.remove(page), page.checked_sub(1).map(|page| &rows[page]));
             is_oldest = is_anchor(&removed) && !before.is_some_and(is_anchor);
         });
-        // Without the oldest anchor the history may just be shorter, which is valid.
+        // Removing the oldest flushed root only shortens the history, which is valid.
         if !is_oldest {
             found!(missing, StateTree);
         }

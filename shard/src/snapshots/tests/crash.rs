@@ -48,7 +48,7 @@ fn install_up_to(install: &mut Install<'_>, reached: InstallStage) {
     }
 }
 
-/// The node's directory as a crash at this moment would leave it.
+/// Copies the node's data directory to simulate a crash at this point.
 fn crashed(node: &Node) -> TempDir {
     let directory = TempDir::new().unwrap();
     copy_directory(node.directory.path(), directory.path());

@@ -31,7 +31,7 @@ fn keys_with(store: &Store, prefix: &str) -> Vec<Vec<u8>> {
 }
 
 /// Runs the first `steps` steps of a destruction.
-fn begun(store: &Store, steps: usize) {
+fn destroy_partially(store: &Store, steps: usize) {
     match steps {
         0 => {
             store.write(&[marker(ENDED)]).unwrap();
@@ -51,7 +51,7 @@ fn destruction_resumes_at_startup_and_shard_can_be_recreated() {
         let ReceivedSnapshot { node, manifest, .. } = received_by(source());
         let received = incoming_directory(node.directory.path(), manifest.id);
         assert!(received.exists());
-        begun(&node.store, steps);
+        destroy_partially(&node.store, steps);
         let next = Replica { replica_id: ReplicaId(8), node: SENDER.node };
         let next = ReplicaBoot::added_replica(SHARD, next.replica_id, vec![next]);
         let rejected = boot::create_shard(&node.store, &next, &[]).unwrap_err();

@@ -43,7 +43,7 @@ fn installed_snapshot_matches_source_byte_for_byte() {
     }
 }
 
-/// The state without the row of the other shard, which names another replica ID on each side.
+/// Returns the state without the other shard's row, whose replica ID differs between the nodes.
 fn state_without_other(store: &Store) -> Vec<(Family, Rows)> {
     let mut state = state_of(store);
     let key = ledger_shard_core::rows::shard_row_key(OTHER);
@@ -104,7 +104,7 @@ fn release(node: &Node, vault: VaultRef) -> ReleasedTip {
     ReleasedTip { height, block_hash }
 }
 
-/// The same command under another ownership epoch.
+/// Re-encodes a command with a different owner epoch.
 fn under_epoch(epoch: u64, command: &[u8]) -> Vec<u8> {
     Command { owner_epoch: OwnerEpoch(epoch), ..Command::decode(command).unwrap() }.encode()
 }

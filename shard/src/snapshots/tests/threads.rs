@@ -117,7 +117,7 @@ fn workers_destroy_only_the_named_replica_and_its_snapshots() {
     let (workers, _events) = start(&source, snapshots.clone());
     let later = StoppedReplica { replica_id: ReplicaId(99), ..ENDED };
     workers.exclusive().push(ExclusiveJob::Destroy(later));
-    // Jobs are done in order, so the first one was over when this one ends.
+    // Jobs run in order, so the first job has finished by the time this one does.
     let before = state_of(&source.store);
     workers.exclusive().push(ExclusiveJob::Destroy(ENDED));
     let begin = Instant::now();

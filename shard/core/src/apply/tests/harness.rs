@@ -58,7 +58,7 @@ impl Machine {
         Machine::keeping(config, 0)
     }
 
-    /// A shard with one vault that was created to keep its newest blocks readable; 0 keeps all.
+    /// Creates a shard with one vault that retains its last `retention_blocks` blocks; 0 retains all.
     pub(crate) fn keeping(config: ApplyConfig, retention_blocks: u64) -> Machine {
         let mut machine = Machine::empty(config);
         let body = InitVault { retention_blocks, log_epoch: 0 }.encode();
@@ -202,7 +202,7 @@ pub(crate) fn transactions(rows: &MemoryRows, vault: VaultRef, height: u64) -> V
     all.map(<[u8]>::to_vec).collect()
 }
 
-/// The state root by its definition.
+/// Reference implementation that computes the state root directly from its definition.
 fn naive_root(state: &BTreeMap<Vec<u8>, [u8; 93]>) -> Digest {
     let leaves: Vec<_> = state.iter().map(|(key, record)| (key.as_slice(), *record)).collect();
     naive(&leaves)

@@ -148,7 +148,7 @@ impl VaultHistory {
             _ => StateKey::resource_prefix(&format!("doc:{}", self.dice.roll(10)), None),
         };
         let expected = self.expected(height, &prefix);
-        // A few pages each time, ended by different limits.
+        // Vary the limits so that each list takes several pages.
         let some = 1 + expected.len() / 4;
         let limits = ListLimits {
             items: [some, 10_000][self.dice.roll(2) as usize],
@@ -505,7 +505,7 @@ fn past_tree_serves_other_views_but_not_below_floor() {
     lived.blocks(1);
     assert_eq!(lived.floor(), 6);
     lived.check_height(6, &mut from_below);
-    // In the earlier view neither the anchor that this tree was opened at nor its pages exist.
+    // The earlier view has neither the flushed root from which this tree was opened nor its pages.
     let mut from_above = lived.open(7);
     let now = std::mem::replace(&mut lived.machine.rows, earlier);
     let eighth = lived.states.pop().unwrap();
@@ -540,7 +540,7 @@ fn past_tree_reopens_when_view_lacks_a_page() {
             earlier = Some(lived.machine.rows.clone());
         }
     }
-    // Opened at the flush of block 8, which wrote everything that block 5 changed.
+    // The tree is opened from the flush at block 8, which persisted all changes of block 5.
     let keys: Vec<_> =
         (0..3000).step_by(50).map(|n| StateKey::entity(&format!("k{n:04}"))).collect();
     let root = lived.machine.header(vault(), 7).state_root;

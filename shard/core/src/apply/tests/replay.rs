@@ -27,7 +27,7 @@ fn chain(machine: &Machine, vault: VaultRef) -> Vec<RawBlock> {
     (0..=tip).map(block).collect()
 }
 
-/// The findings of a replay, and the replay.
+/// Replays a chain, and returns the findings and the replay state.
 fn replayed(vault: VaultRef, chain: &[RawBlock]) -> (Vec<Finding>, Replay) {
     let mut replay = Replay::new(vault);
     let block = |block: &RawBlock| replay.block(&block.header.encode(), &block.transactions);
@@ -48,8 +48,8 @@ fn relinked(mut chain: Vec<RawBlock>) -> Vec<RawBlock> {
     chain
 }
 
-/// Every kind of operation and outcome, in blocks of one and of several transactions.
-fn eventful() -> Machine {
+/// Builds a chain with every kind of operation and outcome, in single- and multi-transaction blocks.
+fn machine_with_all_operations() -> Machine {
     let mut machine = Machine::new();
     let later = START_S + 100;
     machine.writes(&[
@@ -69,7 +69,7 @@ fn eventful() -> Machine {
 
 #[test]
 fn replay_of_honest_chain_has_no_findings() {
-    let machine = eventful();
+    let machine = machine_with_all_operations();
     let chain = chain(&machine, vault());
     assert_eq!(relinked(chain.clone()), chain, "relinking an honest chain changes nothing");
     let (findings, mut replay) = replayed(vault(), &chain);
@@ -105,10 +105,12 @@ fn replay_of_system_vault_has_no_findings() {
     }
 }
 
-/// The first finding after a change whose hashes were recomputed, with its position.
+/// Tampers with the chain, recomputes its hashes, and returns the first finding with its position.
 #[track_caller]
-fn found(change: impl FnOnce(&mut Vec<RawBlock>)) -> (u64, Option<u32>, Option<u32>, &'static str) {
-    let machine = eventful();
+fn first_finding(
+    change: impl FnOnce(&mut Vec<RawBlock>),
+) -> (u64, Option<u32>, Option<u32>, &'static str) {
+    let machine = machine_with_all_operations();
     let mut chain = chain(&machine, vault());
     change(&mut chain);
     let (findings, replay) = replayed(vault(), &relinked(chain));
@@ -141,16 +143,17 @@ fn replay_detects_forged_transactions() {
     let other = |chain: &mut Vec<RawBlock>, (height, place), by: fn(&mut Transaction)| {
         change(chain, height, place, by)
     };
-    let outcome = found(|chain| other(chain, (1, 1), |it| *operation(it, 1).1 = Outcome::Created));
+    let outcome =
+        first_finding(|chain| other(chain, (1, 1), |it| *operation(it, 1).1 = Outcome::Created));
     assert_eq!(outcome, (1, Some(1), Some(1), "outcome"));
-    let value = found(|chain| {
+    let value = first_finding(|chain| {
         other(chain, (5, 0), |it| {
             let Operation::SetEntity { value, .. } = operation(it, 0).0 else { panic!("a set") };
             *value = b"forged".to_vec();
         });
     });
     assert_eq!(value, (5, None, None, "state_root"));
-    let condition = found(|chain| {
+    let condition = first_finding(|chain| {
         other(chain, (2, 0), |it| {
             let Operation::SetEntity { condition, .. } = operation(it, 0).0 else {
                 panic!("a set")
@@ -159,54 +162,57 @@ fn replay_detects_forged_transactions() {
         });
     });
     assert_eq!(condition, (2, Some(0), Some(0), "condition_failed"));
-    let expiry = found(|chain| {
+    let expiry = first_finding(|chain| {
         other(chain, (6, 0), |it| {
             let Operation::ExpireEntity { expired_at, .. } = operation(it, 0).0 else { panic!() };
             *expired_at += 1;
         });
     });
     assert_eq!(expiry, (6, Some(0), Some(0), "outcome"));
-    let number = found(|chain| other(chain, (4, 0), |it| it.assigned_sequence += 1));
+    let number = first_finding(|chain| other(chain, (4, 0), |it| it.assigned_sequence += 1));
     assert_eq!(number, (4, Some(0), None, "sequence"));
-    let requested = found(|chain| other(chain, (1, 0), |it| it.dedup = Dedup::Sequence(9)));
+    let requested = first_finding(|chain| other(chain, (1, 0), |it| it.dedup = Dedup::Sequence(9)));
     assert_eq!(requested, (1, Some(0), None, "sequence_asked"));
-    let mixed = found(|chain| other(chain, (4, 0), |it| it.dedup = Dedup::Sequence(3)));
+    let mixed = first_finding(|chain| other(chain, (4, 0), |it| it.dedup = Dedup::Sequence(3)));
     assert_eq!(mixed, (4, Some(0), None, "contract_mixed"));
-    let time = found(|chain| other(chain, (1, 1), |it| it.timestamp_ns += 1));
+    let time = first_finding(|chain| other(chain, (1, 1), |it| it.timestamp_ns += 1));
     assert_eq!(time, (1, Some(1), None, "transaction_time"));
-    let nothing = found(|chain| other(chain, (5, 0), |it| it.operations.clear()));
+    let nothing = first_finding(|chain| other(chain, (5, 0), |it| it.operations.clear()));
     assert_eq!(nothing, (5, Some(0), None, "no_operations"));
-    let long = found(|chain| {
+    let long = first_finding(|chain| {
         other(chain, (1, 1), |it| {
             let long = || "x".repeat(1000);
             *operation(it, 1).0 = relate(&long(), &long(), &long());
         });
     });
     assert_eq!(long, (1, Some(1), Some(1), "relationship_too_long"));
-    let noise = found(|chain| chain[3].transactions[0].push(0));
+    let noise = first_finding(|chain| chain[3].transactions[0].push(0));
     assert_eq!(noise, (3, Some(0), None, "transaction_malformed"));
 }
 
 #[test]
 fn replay_detects_omitted_and_moved_transactions() {
     assert_eq!(
-        found(|chain| drop(chain[1].transactions.remove(0))),
+        first_finding(|chain| drop(chain[1].transactions.remove(0))),
         (1, Some(0), None, "sequence")
     );
-    assert_eq!(found(|chain| chain[1].transactions.swap(0, 1)), (1, Some(0), None, "sequence"));
-    let moved = found(|chain| {
+    assert_eq!(
+        first_finding(|chain| chain[1].transactions.swap(0, 1)),
+        (1, Some(0), None, "sequence")
+    );
+    let moved = first_finding(|chain| {
         let moved = chain[2].transactions.remove(0);
         chain[3].transactions.push(moved);
     });
     assert_eq!(moved, (2, None, None, "transactions_misplaced"));
-    let twice = found(|chain| {
+    let twice = first_finding(|chain| {
         let twice = chain[5].transactions[0].clone();
         chain[5].transactions.push(twice);
     });
     assert_eq!(twice, (5, Some(1), Some(0), "outcome"));
-    let block = found(|chain| drop(chain.remove(3)));
+    let block = first_finding(|chain| drop(chain.remove(3)));
     assert_eq!(block, (3, None, None, "height"));
-    let genesis = found(|chain| {
+    let genesis = first_finding(|chain| {
         let early = chain[1].transactions[0].clone();
         chain[0].transactions.push(early);
     });
@@ -216,7 +222,7 @@ fn replay_detects_omitted_and_moved_transactions() {
 #[test]
 fn replay_detects_forged_headers_in_relinked_chain() {
     let header = |height: usize, by: fn(&mut BlockHeader)| {
-        let (height, _, _, kind) = found(|chain| by(&mut chain[height].header));
+        let (height, _, _, kind) = first_finding(|chain| by(&mut chain[height].header));
         (height, kind)
     };
     assert_eq!(header(3, |it| it.state_root = Digest([1; 32])), (3, "state_root"));
@@ -233,7 +239,7 @@ fn replay_detects_forged_headers_in_relinked_chain() {
 
 #[test]
 fn replay_reports_each_state_divergence_once() {
-    let machine = eventful();
+    let machine = machine_with_all_operations();
     let mut chain = chain(&machine, vault());
     chain[2].header.state_root = Digest([1; 32]);
     chain[3].header.state_root = Digest([2; 32]);
@@ -245,7 +251,7 @@ fn replay_reports_each_state_divergence_once() {
 
 #[test]
 fn replay_reports_and_applies_recovery() {
-    let machine = eventful();
+    let machine = machine_with_all_operations();
     let mut chain = chain(&machine, vault());
     let last = chain.last().unwrap().clone();
     let recovery = ledger_proof::Recovery {

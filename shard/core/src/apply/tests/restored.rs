@@ -20,7 +20,7 @@ use crate::view::Family;
 /// The log epoch of restored vaults.
 const LOG_EPOCH: u64 = 9;
 
-/// The whole chain of the vault.
+/// Exports all blocks of the vault.
 fn saved(machine: &Machine) -> Vec<SavedBlock> {
     let block = |height| {
         let transactions = transactions(&machine.rows, vault(), height);
@@ -65,7 +65,7 @@ fn reached(blocks: usize, is_finished: bool) -> Result<RestoreProgress, RestoreR
 }
 
 /// Returns an empty shard of another cluster, with a different log position and a later time.
-fn elsewhere(config: ApplyConfig) -> Machine {
+fn empty_target_machine(config: ApplyConfig) -> Machine {
     let mut machine = Machine::empty(config);
     machine.time_ns += 1_000_000 * SECOND;
     machine
@@ -106,7 +106,7 @@ fn original() -> Machine {
 fn restored_vault_continues_from_end_of_snapshot() {
     let original = original();
     let blocks = saved(&original);
-    let mut machine = elsewhere(ApplyConfig::default());
+    let mut machine = empty_target_machine(ApplyConfig::default());
     assert_eq!(restored(&mut machine, restore(&[])), reached(0, false));
     assert_eq!(restored(&mut machine, restore(&blocks[..2])), reached(2, false));
     let early = machine.commands(&[command(vault(), &write(&[set("a", "9")]))]);
@@ -136,7 +136,7 @@ fn restored_vault_continues_from_end_of_snapshot() {
     assert_eq!(recovery.from_hash, last.header.block_hash());
     assert!(machine.state(&StateKey::descriptor()).is_some());
 
-    let mut again = elsewhere(ApplyConfig::default());
+    let mut again = empty_target_machine(ApplyConfig::default());
     assert_eq!(
         restored(&mut again, restore_in(LOG_EPOCH + 1, &chain)),
         reached(chain.len(), false)
@@ -159,7 +159,7 @@ fn restore_reproduces_expired_deletion_recorded_as_not_found() {
     last.header.tx_root = tx_root(&[tx_leaf(&last.transactions[0].encode())]);
     let block_hash = last.header.block_hash();
 
-    let mut machine = elsewhere(ApplyConfig::default());
+    let mut machine = empty_target_machine(ApplyConfig::default());
     assert_eq!(restored(&mut machine, restore(&blocks)), reached(blocks.len(), false));
     assert_eq!(machine.vault_row(vault()).block_hash, block_hash);
 }
@@ -168,7 +168,7 @@ fn restore_reproduces_expired_deletion_recorded_as_not_found() {
 fn restore_with_wrong_block_keeps_vault_unavailable() {
     let blocks = saved(&original());
     let other = |height| Err(RestoreRejection::OtherChain { height });
-    let mut machine = elsewhere(ApplyConfig::default());
+    let mut machine = empty_target_machine(ApplyConfig::default());
     let gap = Err(RestoreRejection::Gap { height: 1, next: 0 });
     assert_eq!(restored(&mut machine, restore(&blocks[1..])), gap);
     let mut genesis = blocks[0].clone();
@@ -217,7 +217,7 @@ fn broken_rule(chain: &[SavedBlock], change: impl FnOnce(&mut SavedBlock)) -> Op
     change(&mut last);
     let leaves: Vec<_> = last.transactions.iter().map(|one| tx_leaf(&one.encode())).collect();
     last.header.tx_root = tx_root(&leaves);
-    let mut machine = elsewhere(ApplyConfig::default());
+    let mut machine = empty_target_machine(ApplyConfig::default());
     let mut send = |blocks| {
         let result = restored(&mut machine, restore_in(LOG_EPOCH + 1, blocks));
         (result, content(&machine))
@@ -269,7 +269,7 @@ fn restore_rejects_impossible_times_and_log_positions() {
 #[test]
 fn restore_rejects_recovery_that_does_not_continue_the_chain() {
     let blocks = saved(&original());
-    let mut machine = elsewhere(ApplyConfig::default());
+    let mut machine = empty_target_machine(ApplyConfig::default());
     machine.commands(&[restore(&blocks), finish(blocks.last().unwrap())]);
     let changes: [fn(&mut Recovery); 4] = [
         |recovery| recovery.log_epoch = 0,
@@ -297,7 +297,7 @@ fn restore_rejects_recovery_that_does_not_continue_the_chain() {
 #[test]
 fn write_in_the_entry_of_a_recovery_passes_audit_and_restore() {
     let blocks = saved(&original());
-    let mut machine = elsewhere(ApplyConfig::default());
+    let mut machine = empty_target_machine(ApplyConfig::default());
     machine.commands(&[restore(&blocks)]);
     machine.commands(&[finish(blocks.last().unwrap()), command(vault(), &write(&[delete("a")]))]);
     assert_eq!(machine.replay(vault()).0, []);
@@ -308,7 +308,7 @@ fn write_in_the_entry_of_a_recovery_passes_audit_and_restore() {
 fn replay_accepts_the_highest_log_index() {
     let mut blocks = saved(&original());
     blocks.last_mut().unwrap().header.index = u64::MAX;
-    let mut machine = elsewhere(ApplyConfig::default());
+    let mut machine = empty_target_machine(ApplyConfig::default());
     machine.commands(&[restore(&blocks)]);
     let mut next = blocks.last().unwrap().header;
     (next.height, next.previous_hash) = (next.height + 1, next.block_hash());
@@ -353,7 +353,7 @@ proptest! {
             original.apply_batch(&[entry]);
         }
         let blocks = saved(&original);
-        let mut machine = elsewhere(config(flush_blocks, 4096));
+        let mut machine = empty_target_machine(config(flush_blocks, 4096));
         let (mut rest, mut sizes) = (&blocks[..], sizes.iter().cycle());
         while !rest.is_empty() {
             let (first, more) = rest.split_at(rest.len().min(*sizes.next().unwrap()));

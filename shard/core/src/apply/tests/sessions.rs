@@ -105,8 +105,8 @@ fn client_has_one_counter_and_cannot_mix_dedup_modes() {
     assert_eq!(third.sequence, 3, "rising for each client");
 }
 
-/// One block per second for this many seconds.
-fn pass(machine: &mut Machine, seconds: u64) {
+/// Commits one block per second for the given duration.
+fn commit_blocks_for(machine: &mut Machine, seconds: u64) {
     for _ in 0..seconds {
         machine.time_ns += SECOND;
         machine.commit(&[set("b", "1")]);
@@ -119,24 +119,24 @@ fn idempotency_keys_expire_by_block_time_but_counter_remains() {
     let mut machine = Machine::with(config);
     let write = keyed(1, &[set("a", "1")]);
     committed(machine.write(&write));
-    pass(&mut machine, 59);
+    commit_blocks_for(&mut machine, 59);
     assert!(committed(machine.write(&write)).repeated, "not due yet");
     machine.restart();
-    pass(&mut machine, 1);
+    commit_blocks_for(&mut machine, 1);
     assert_eq!(machine.vault_row(vault()).session_rows, 0);
     let again = committed(machine.write(&write));
     assert_eq!((again.repeated, again.sequence), (false, 2));
     assert_eq!(machine.vault_row(vault()).session_rows, 1);
-    pass(&mut machine, 30);
+    commit_blocks_for(&mut machine, 30);
     let younger = keyed(2, &[set("a", "2")]);
     committed(machine.write(&younger));
     machine.restart();
-    pass(&mut machine, 30);
+    commit_blocks_for(&mut machine, 30);
     assert_eq!(machine.vault_row(vault()).session_rows, 1, "only the older one is due");
     assert!(committed(machine.write(&younger)).repeated);
-    pass(&mut machine, 29);
+    commit_blocks_for(&mut machine, 29);
     assert!(committed(machine.write(&younger)).repeated);
-    pass(&mut machine, 1);
+    commit_blocks_for(&mut machine, 1);
     assert_eq!(machine.vault_row(vault()).session_rows, 0);
     machine.check(vault());
 }

@@ -20,8 +20,8 @@ fn commit_as(machine: &mut Machine, write: Vec<u8>, change: impl FnOnce(&mut Log
     committed(result.clone());
 }
 
-/// Entities that a reader with a correct clock sees.
-fn seen(machine: &Machine, keys: &[&str], clock_ns: u64) -> Vec<bool> {
+/// Returns the entities that are visible to a reader with a correct clock.
+fn visible_entities(machine: &Machine, keys: &[&str], clock_ns: u64) -> Vec<bool> {
     let time_s = query::read_time_s(&machine.rows, vault(), None, clock_ns).unwrap();
     let entity = |key: &&str| query::entity(&machine.rows, vault(), key, None, time_s).unwrap().1;
     keys.iter().map(|key| entity(key).is_some()).collect()
@@ -61,7 +61,7 @@ fn block_time_recovers_from_forward_jump_without_expiring_entities() {
     machine.time_ns = honest + SECOND;
     let after = machine.commit(&[set_until("after", "1", tomorrow)]);
     assert_eq!(machine.header(vault(), after.height).timestamp_ns, honest + SECOND);
-    assert_eq!(seen(&machine, &["before", "after"], honest + SECOND), [true, true]);
+    assert_eq!(visible_entities(&machine, &["before", "after"], honest + SECOND), [true, true]);
     // From here on time continues normally, and the chain verifies.
     machine.time_ns += SECOND;
     let next = machine.commit(&[set("other", "y")]);
@@ -102,7 +102,7 @@ fn estimated_time_does_not_advance_blocks_or_shorten_retention() {
     machine.time_ns += 10 * YEAR;
     commit_as(&mut machine, command(vault(), &write(&[set("b", "1")])), guessed);
     assert_eq!(machine.header(vault(), 2).timestamp_ns, before);
-    assert_eq!(seen(&machine, &["a", "b"], honest), [true, true]);
+    assert_eq!(visible_entities(&machine, &["a", "b"], honest), [true, true]);
     assert_eq!(machine.replay(vault()).0, []);
     // The vault is idle for a day before it is deleted.
     machine.time_ns = honest + 24 * HOUR;

@@ -19,7 +19,7 @@ use crate::rows::{
 };
 use crate::view::{Family, MemoryRows, RowWrite, StateView};
 
-/// Its entries come before those of [`SHARD`] in every batch, because shards are in the order of their numbers.
+/// A second shard. Batches are ordered by shard ID, so its entries precede those of [`SHARD`].
 const OTHER: ShardId = ShardId(3);
 
 /// A replica of both shards. It restarts after every entry.
@@ -72,7 +72,7 @@ impl Node {
         }
     }
 
-    /// What each replica reports of a released vault.
+    /// Returns the tip that a replica reports for the released vault.
     fn released_tip(&self) -> ReleasedTip {
         let row = self.machine.vault_row(vault());
         assert!(row.is_released);

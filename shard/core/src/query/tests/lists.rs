@@ -1,4 +1,5 @@
-//! Lists at every height of a history that creates, removes and creates again, against a model; and the cost of a page.
+//! Compares lists at every height with a model while keys are created, deleted and recreated, and checks the cost of a
+//! page.
 
 use std::ops::Range;
 
@@ -6,11 +7,11 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// Names that are prefixes of each other, of one type and of neighboring ones.
+/// Resource names that are prefixes of each other, within one type and across adjacent types.
 const RESOURCES: [&str; 8] =
     ["do:a", "doc:a", "doc:a b", "doc:a.1", "doc:a:b", "doc:ab", "doc:b", "docs:a"];
 const RELATIONS: [&str; 2] = ["editor", "viewer"];
-/// More than a list reads together, and more than it skips one by one.
+/// Large enough to exceed both the initial chunk size and the threshold at which a list seeks.
 const NUMBERS: u8 = 40;
 
 /// One transaction's change to several keys.
@@ -178,7 +179,7 @@ proptest! {
 
 #[test]
 fn lists_match_model_over_long_history() {
-    // Each key changes more often than a list reads its rows one by one.
+    // Each key gets enough versions that the list has to seek past its history rows.
     let changes = |height: usize| {
         (0..5).flat_map(move |step| {
             let one = |number: usize| number as u8..number as u8 + 1;
@@ -206,7 +207,7 @@ fn historical_page_reads_bounded_rows_despite_later_writes() {
     let mut machine = Machine::new();
     let names = ["doc:a", "doc:z"];
     machine.commit(&names.map(|name| relate(name, "viewer", "user:1")));
-    // Between the two, and of the first as well.
+    // Add later relationships that the historical list must skip.
     let later: Vec<Operation> = (0..LATER)
         .map(|number| relate(["doc:a", "doc:b"][number % 2], "viewer", &format!("late:{number}")))
         .collect();

@@ -7,7 +7,7 @@ use crate::replica::tests::{report, table};
 
 const SHARD: ShardId = ShardId(1);
 
-/// Replica 1, with these other members, as it leads.
+/// Returns replica 1 as the leader of a shard with these other members.
 fn leader(voters: &[u64], learners: &[u64]) -> RaftReplica {
     let members = voters.iter().chain(learners).copied();
     let mut boot = ReplicaBoot::new_shard(SHARD, ReplicaId(1), table(members));

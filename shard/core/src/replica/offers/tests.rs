@@ -34,7 +34,7 @@ fn manifest(number: u8, bytes: u64) -> Box<SnapshotManifest> {
     })
 }
 
-/// Offers with one snapshot that was offered to the member, created when the log was empty.
+/// Returns the state after one snapshot, created on an empty log, was offered to the member.
 fn sent(bytes: u64) -> Offers {
     let mut offers = Offers::default();
     assert!(offers.take_ready_snapshot(TO, 50).is_none());

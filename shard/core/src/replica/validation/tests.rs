@@ -14,7 +14,7 @@ use crate::replica::tests::{replica, report, to_first, with_entries};
 
 const SHARD: ShardId = ShardId(1);
 
-/// Why replica 1 of three rejects a message.
+/// Returns the reason why a message was rejected, if it was.
 fn fault(effects: &Effects) -> Option<&MessageFault> {
     effects.rejected.first().map(|rejected| &rejected.fault)
 }
@@ -31,7 +31,7 @@ fn entry() -> Entry {
     entry
 }
 
-/// The result of an append of this entry by replica 2, and the last index afterwards.
+/// Appends this entry on behalf of replica 2. Returns the rejection, if any, and the resulting last index.
 fn append(entry: Entry) -> (Option<MessageFault>, u64) {
     let mut replica = replica();
     let effects = report(&mut replica, 2, MessageType::MsgAppend, with_entries(vec![entry]));
@@ -110,8 +110,7 @@ fn unknown_leader_is_eventually_accepted_if_no_member_names_one() {
     let mut replica = replica();
     let mut ticks = 0;
     while replica.status().term == 5 {
-        // Without this replica the leader has no quorum, and steps down every other half second. A replaced one has no
-        // leader.
+        // Without this replica the leader lacks a quorum, so it sends heartbeats only intermittently.
         if ticks / 10 % 2 == 0 {
             report(&mut replica, 9, MessageType::MsgHeartbeat, |_| {});
         }
