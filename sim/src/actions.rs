@@ -164,7 +164,7 @@ impl Author {
             true => SetUntil,
             false => kind,
         };
-        let vaults = (swarm.shards.len() as u64 - 1) * swarm.vaults_per_shard;
+        let vaults = swarm.data_shards as u64 * swarm.vaults_per_shard;
         Request {
             client: chance.below(swarm.clients as u64) as u32,
             vault: chance.below(vaults) as u32,
@@ -188,7 +188,7 @@ impl Author {
             fault: chosen.expect("drawn below the sum of weights").0,
             node: chance.below(swarm.nodes as u64) as u32,
             other: chance.below(1 << swarm.nodes) as u32,
-            group: chance.below(swarm.shards.len() as u64) as u32,
+            group: chance.below(swarm.data_shards as u64 + 1) as u32,
             for_us: 1_000 + chance.below(length),
             pick: chance.below(u64::MAX),
         }

@@ -1,5 +1,6 @@
 //! Shards on a simulated disk: listed here, and loaded by the production boot code.
 
+use ledger_proof::ReadFault;
 pub(crate) use ledger_shard_core::boot::shard_row;
 use ledger_shard_core::boot::{LoadedReplica, LogStart, LostLog, ShardRowsError, load_replica};
 use ledger_shard_core::effects::{HardState, ReplicaBoot};
@@ -45,10 +46,14 @@ pub(crate) fn load_shard(
     Ok((load_rows(disk, node, shard)?, true))
 }
 
-fn load_rows(disk: &mut Disk, node: NodeId, shard: ShardId) -> Result<ReplicaBoot, ShardRowsError> {
+/// The index of the last entry that has a row.
+pub(crate) fn last_entry_row(disk: &Disk, shard: ShardId) -> Result<Option<u64>, ReadFault> {
     let (from, to) = raft_entry_range(shard, 0, u64::MAX);
-    let last_entry = disk.last_key(Family::Raft, &from, &to)?;
-    let last_entry = last_entry.and_then(|key| raft_entry_index(&key));
+    Ok(disk.last_key(Family::Raft, &from, &to)?.and_then(|key| raft_entry_index(&key)))
+}
+
+fn load_rows(disk: &mut Disk, node: NodeId, shard: ShardId) -> Result<ReplicaBoot, ShardRowsError> {
+    let last_entry = last_entry_row(disk, shard)?;
     let log_bytes = |first, last: u64| {
         let (from, to) = raft_entry_range(shard, first, last + 1);
         let applied = disk.range(Family::Raft, &from, &to);

@@ -24,6 +24,10 @@ pub(crate) enum Purpose {
     VaultMoves = 7,
     /// The settings of quiescence.
     Quiescence = 8,
+    /// The mix of operator scenarios.
+    Operations = 9,
+    /// Metadata caches and requests of the control plane.
+    Control = 10,
 }
 
 /// One random stream.

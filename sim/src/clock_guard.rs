@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use ledger_shard_core::effects::{Input, ReplicaStatus, Role};
 use ledger_shard_core::leadership_transfers::LeadershipTransfers;
 
-use crate::resize::VOTERS_MIN;
+use crate::budget::VOTERS_MIN;
 use crate::world::World;
 
 /// The production default of `LEDGER_MAX_CLOCK_SKEW`.
@@ -40,34 +40,24 @@ impl World {
     }
 
     /// The slots whose clocks are skewed, or were when last observed.
-    fn wrong_clocks(&self) -> BTreeSet<usize> {
+    pub(crate) fn wrong_clocks(&self) -> BTreeSet<usize> {
         let is_wrong = |one: &usize| self.nodes[*one].clock.wall_offset_ms() != 0;
         let received = self.nodes.iter().filter_map(|node| node.process.as_ref());
         let received = received.flat_map(|process| process.guard.heard_wrong.iter().copied());
         (0..self.nodes.len()).filter(is_wrong).chain(received).collect()
     }
 
-    /// True if an operator may change a shard's membership now. A node may be left with a smaller shard, and then
-    /// compares its clock with fewer peers.
-    pub(crate) fn may_shrink(&self) -> bool {
-        self.wrong_clocks().len() <= (VOTERS_MIN - 1) / 2
-    }
-
     /// The number of skewed clocks that is a minority for every node. Each node compares as many clocks as its largest
     /// known shard has members, which can be the minimum while replicas are joining, leaving or corrupt.
     fn wrong_clocks_max(&self) -> usize {
-        if !self.plans.iter().all(|plan| self.has_all_copies(plan)) {
-            return (VOTERS_MIN - 1) / 2;
+        if self.operator.disaster.is_some() {
+            return 0;
         }
-        let largest = |place: usize| {
-            let here = self.plans.iter().filter(|plan| {
-                let is_learner = plan.learner.is_some_and(|(there, _)| there == place);
-                is_learner || plan.members.contains_key(&place)
-            });
-            here.map(|plan| plan.members.len()).max()
-        };
-        let members = (0..self.nodes.len()).filter_map(largest).min().expect("shards have members");
-        (members - 1) / 2
+        let voters = self.metadata.shards.iter().map(|shard| match self.has_all_copies(shard) {
+            true => shard.replicas.len().min(self.fewest_voters(shard.id)),
+            false => shard.replicas.len().min(VOTERS_MIN),
+        });
+        (voters.min().expect("`_system` exists") - 1) / 2
     }
 
     /// Corrects all skewed clocks except as many as the smallest shard tolerates. Called when a replica starts without
@@ -112,22 +102,18 @@ impl World {
 
 #[cfg(test)]
 mod tests {
+    use ledger_shard_core::effects::ReplicaBoot;
+    use ledger_types::{ReplicaId, ShardId};
+
     use super::*;
-    use crate::actions::FaultAction;
-    use crate::faults::{Fault, Repair};
 
     #[test]
-    fn wiped_node_restarts_with_at_most_one_skewed_clock() {
-        let mut world = World::ended(4);
-        let mut members = world.plans[0].members.keys().copied();
-        let place = members.find(|place| world.may_lose(*place)).expect("no fault is left");
-        let node = place as u32;
-        let wipe = FaultAction { fault: Fault::Wipe, node, other: 0, group: 0, for_us: 1, pick: 0 };
-        world.injection(wipe);
-        assert!(world.nodes[place].is_lost);
+    fn empty_replica_starts_with_at_most_one_skewed_clock() {
+        let mut world = World::ended();
         world.nodes.iter_mut().for_each(|node| node.clock.set_wall_offset(60_000));
-        world.repair(Repair::Reborn(place));
-        assert!(!world.nodes[place].is_lost);
+        let place = world.leader_place(ShardId::SYSTEM).expect("it has a leader");
+        let (shard, replica_id) = (ShardId(1_000), ReplicaId(u64::MAX));
+        world.start_replica(place, ReplicaBoot::added_replica(shard, replica_id, Vec::new()));
         let wrong = world.nodes.iter().filter(|node| node.clock.wall_offset_ms() != 0);
         assert_eq!(wrong.count(), 1);
     }

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use ledger_shard_core::boot::ShardRowsError;
-use ledger_shard_core::effects::{CommittedEntries, Input, ProposedCommand, Replica, ReplicaBoot};
+use ledger_shard_core::effects::{CommittedEntries, Input, ProposedCommand, ReplicaBoot};
 use ledger_shard_core::rows::{VaultRow, split_shard_row_key, split_vault_row_key, vault_row_key};
 use ledger_shard_core::view::Family;
 use ledger_types::{ShardId, VaultRef};
@@ -157,25 +157,13 @@ impl World {
         }
     }
 
-    /// Supplies the membership to replicas that lost the state containing it, as production does from its metadata
-    /// cache.
-    pub(crate) fn name_members(&mut self) {
-        for place in 0..self.nodes.len() {
-            let Some(process) = self.nodes[place].awake() else { continue };
-            let stopped = process.corrupt.iter().filter(|(_, is_stopped)| **is_stopped);
-            let statuses = stopped.filter_map(|(&shard, _)| process.core.status(shard));
-            let unaware: Vec<_> = statuses.filter(|status| status.voters.is_empty()).collect();
-            for status in unaware {
-                let Some(plan) = self.plan_of(status.shard) else { continue };
-                let lines = self.directory_shard(plan).replicas;
-                let named = lines.iter().filter(|one| !one.is_given_up());
-                let named = named.map(|one| Replica { replica_id: one.replica_id, node: one.node });
-                let mut members: Vec<Replica> = named.collect();
-                members.sort_unstable_by_key(|one| one.replica_id);
-                if members != status.replicas {
-                    self.give(place, Input::NameMembers { shard: status.shard, members });
-                }
-            }
+    /// Makes a part of a replica readable again.
+    pub(crate) fn withdraw_corruption(&mut self, place: usize, shard: ShardId, part: Part) {
+        let corrupt = self.nodes[place].disk.corrupt();
+        let rows =
+            corrupt.filter(|(family, key)| self.part_at(place, *family, key) == (shard, part));
+        for (family, key) in rows.map(|(family, key)| (family, key.to_vec())).collect::<Vec<_>>() {
+            self.nodes[place].disk.clear_corruption(family, key);
         }
     }
 

@@ -134,6 +134,11 @@ impl Disk {
         self.corrupt.insert((family, key));
     }
 
+    /// Makes a corrupt row readable again, as after a transient read error.
+    pub(crate) fn clear_corruption(&mut self, family: Family, key: Vec<u8>) {
+        self.corrupt.remove(&(family, key));
+    }
+
     /// The corrupt rows.
     pub(crate) fn corrupt(&self) -> impl Iterator<Item = (Family, &[u8])> {
         self.corrupt.iter().map(|(family, key)| (*family, key.as_slice()))

@@ -10,7 +10,7 @@ use ledger_shard_core::rows::{
     raft_hard_state_key,
 };
 use ledger_shard_core::view::{Family, StateView};
-use ledger_types::{ReplicaId, ShardId};
+use ledger_types::ShardId;
 use serde::{Deserialize, Serialize};
 
 use crate::actions::FaultAction;
@@ -18,11 +18,13 @@ use crate::boot;
 use crate::corruption::SCRUB_US;
 use crate::disk::Disk;
 use crate::node::Node;
-use crate::workload::Waiter;
-use crate::world::{Event, Phase, Sabotage, World};
+use crate::sabotage::Sabotage;
+use crate::world::{Event, Phase, World};
 
 /// Clock skew lasts this many times longer than other faults, so that the node detects it.
 const CLOCK_WRONG_FACTOR: u64 = 4;
+/// Longest time until a learner is abandoned.
+const LEARNER_US: u64 = 600_000;
 
 /// The kinds of injected faults and operator commands.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ValueEnum)]
@@ -53,9 +55,9 @@ pub enum Fault {
     WallJump,
     /// A monotonic clock changes its rate.
     Drift,
-    /// A live replica moves to another node, or all replicas of a lost disk do.
+    /// A live replica moves to another node, or a lost disk is replaced by a node with another name.
     Move,
-    /// A learner is added or removed.
+    /// A learner is added, and abandoned soon after.
     Learner,
     /// Leadership is transferred.
     Transfer,
@@ -71,6 +73,24 @@ pub enum Fault {
     Echo,
     /// Several replicas of a shard are added and removed in one change.
     Resize,
+    /// A node joins, or one that was scaled away returns.
+    ScaleUp,
+    /// Nodes are stopped through the stop guard and stay away, without being drained or decommissioned.
+    ScaleDown,
+    /// Like a scale-down, but the nodes disappear without notice.
+    Vanish,
+    /// All nodes restart one after the other, gated by the stop guard and by readiness.
+    RollingRestart,
+    /// A node is drained, or its drain is canceled.
+    Drain,
+    /// A live or dead node is decommissioned.
+    Decommission,
+    /// The replication factor changes.
+    Factor,
+    /// A shard is split by an operator, or an empty one is removed. Only in runs in which vaults move.
+    Split,
+    /// The disks of a quorum are lost, and an operator recovers the affected shards.
+    LoseQuorum,
 }
 
 impl Fault {
@@ -86,11 +106,13 @@ pub(crate) enum Repair {
     Lossless(u64),
     Quiet,
     Restart(usize),
+    DestroyQuorum(Vec<usize>, u64),
     Resume(usize),
     FastDisk(usize),
     Reborn(usize),
     Scrub(usize),
     Clock(usize),
+    Abandon(ShardId, u64),
 }
 
 impl World {
@@ -98,6 +120,7 @@ impl World {
     pub(crate) fn injection(&mut self, injection: FaultAction) {
         let FaultAction { fault, for_us, pick, .. } = injection;
         let place = injection.node as usize % self.nodes.len();
+        let shard = self.pick_shard(injection.group);
         let happened = match fault {
             Fault::Partition | Fault::OneWay => self.cut_links(injection, place),
             Fault::Lossy => {
@@ -123,12 +146,10 @@ impl World {
                 self.later(for_us, Repair::FastDisk(place));
                 true
             }
-            Fault::Move if pick % 2 == 0 => {
-                self.order_move(injection.group as usize % self.plans.len(), place)
-            }
+            Fault::Move if pick % 2 == 0 => self.move_replica(&shard, pick / 2),
             Fault::Wipe | Fault::Move => {
                 let is_wiped = self.wipe(place, for_us);
-                self.nodes[place].moves_away |= is_wiped && fault == Fault::Move;
+                self.nodes[place].gets_new_name |= is_wiped && fault == Fault::Move;
                 is_wiped
             }
             Fault::BitFlip => self.flip(place, pick, for_us),
@@ -145,7 +166,9 @@ impl World {
                 self.nodes[place].clock.set_drift(now, drift_ppm);
                 true
             }
-            Fault::Learner | Fault::Transfer | Fault::Campaign => self.order(injection, place),
+            Fault::Learner => self.add_learner(&shard, for_us % LEARNER_US, pick),
+            Fault::Transfer => self.transfer_leadership(shard.id, place),
+            Fault::Campaign => self.campaign(shard.id, place),
             Fault::Noise => {
                 self.hostile.begin_noise(1_000 + pick % 100_000, pick.is_multiple_of(2));
                 self.later(for_us, Repair::Quiet);
@@ -154,39 +177,34 @@ impl World {
             Fault::Outsider => self.forge_from_unknown_peer(injection, place),
             Fault::Liar => self.forge_from_member(injection, place),
             Fault::Echo => self.echo(injection),
-            Fault::Resize => {
-                self.order_resize(injection.group as usize % self.plans.len(), place, pick)
-            }
+            Fault::Resize => self.resize(&shard, pick),
+            Fault::ScaleUp => self.scale_up(),
+            Fault::ScaleDown | Fault::Vanish => self.scale_down(pick, fault == Fault::ScaleDown),
+            Fault::RollingRestart => self.begin_rolling_restart(),
+            Fault::Drain => self.toggle_drain(place),
+            Fault::Decommission => self.decommission(place),
+            Fault::Factor => self.change_replication_factor(),
+            Fault::Split => self.split_or_close(shard.id),
+            Fault::LoseQuorum => self.lose_quorum(&shard, for_us, pick),
         };
         let counts = if happened { &mut self.counts.faults } else { &mut self.counts.misfits };
         *counts.entry(fault.name()).or_default() += 1;
     }
 
-    fn order(&mut self, injection: FaultAction, place: usize) -> bool {
-        let number = injection.group as usize % self.plans.len();
-        let shard = ShardId(number as u64);
-        let other = injection.pick as usize % self.nodes.len();
-        match injection.fault {
-            Fault::Learner => self.order_learner(number, other),
-            Fault::Transfer => {
-                let (Some(from), Some(seen)) =
-                    (self.leader_place(shard), self.nodes[place].seen(shard))
-                else {
-                    return false;
-                };
-                let to: ReplicaId = seen.replica_id;
-                self.give(from, Input::TransferLeader { shard, to });
-                true
-            }
-            _ => {
-                // Any node may be chosen: one that is ineligible for leadership must ignore the request.
-                let is_there = self.nodes[place].seen(shard).is_some();
-                if is_there {
-                    self.give(place, Input::Campaign { shard });
-                }
-                is_there
-            }
+    fn transfer_leadership(&mut self, shard: ShardId, place: usize) -> bool {
+        let to = self.nodes[place].seen(shard).map(|seen| seen.replica_id);
+        let Some((from, to)) = self.leader_place(shard).zip(to) else { return false };
+        self.give(from, Input::TransferLeader { shard, to });
+        true
+    }
+
+    /// Any node may be chosen: one that is ineligible for leadership must ignore the request.
+    fn campaign(&mut self, shard: ShardId, place: usize) -> bool {
+        let is_there = self.nodes[place].seen(shard).is_some();
+        if is_there {
+            self.give(place, Input::Campaign { shard });
         }
+        is_there
     }
 
     fn cut_links(&mut self, injection: FaultAction, place: usize) -> bool {
@@ -210,7 +228,7 @@ impl World {
     }
 
     /// Schedules the end of a fault.
-    fn later(&mut self, wait_us: u64, repair: Repair) {
+    pub(crate) fn later(&mut self, wait_us: u64, repair: Repair) {
         let epoch = self.heal_epoch;
         self.after(wait_us, Event::Repair { epoch, repair });
     }
@@ -224,6 +242,7 @@ impl World {
             Repair::Lossless(share) => self.network.extra_drop -= share,
             Repair::Quiet => self.hostile.end_noise(),
             Repair::Restart(place) => self.restart(place),
+            Repair::DestroyQuorum(places, for_us) => self.destroy_quorum(&places, for_us),
             Repair::Resume(place) => self.resume(place),
             Repair::FastDisk(place) => {
                 let node = &mut self.nodes[place];
@@ -240,6 +259,7 @@ impl World {
                 }
             }
             Repair::Clock(place) => self.nodes[place].clock.set_wall_offset(0),
+            Repair::Abandon(shard, pick) => self.abandon_learner(shard, pick),
         }
     }
 
@@ -248,9 +268,10 @@ impl World {
         self.wake(place);
     }
 
-    fn restart(&mut self, place: usize) {
+    /// Starts the process of a slot, unless it runs or the slot has no node that could.
+    pub(crate) fn restart(&mut self, place: usize) {
         let node = &self.nodes[place];
-        if node.process.is_none() && !node.is_lost {
+        if node.process.is_none() && node.is_registered() && !node.is_lost && !node.is_absent {
             self.boot(place);
         }
     }
@@ -284,18 +305,14 @@ impl World {
     }
 
     /// Crashes the process in node slot `place`; the first `kept` unsynced batches survive.
-    fn crash(&mut self, place: usize, kept: u64) {
+    pub(crate) fn crash(&mut self, place: usize, kept: u64) {
         let node = &mut self.nodes[place];
         node.process = None;
         node.disk.crash(kept as usize);
         if self.options.sabotage == Some(Sabotage::LostHardState) {
             forget_votes(&mut node.disk);
         }
-        for waiter in self.clients.forget_node(place) {
-            if let Waiter::Setup { step } = waiter {
-                self.setup[step].is_requested = false;
-            }
-        }
+        self.clients.forget_node(place);
         self.report(|| format!("node {place} crashes"));
     }
 
@@ -304,10 +321,16 @@ impl World {
             return false;
         }
         self.counts.second_faults += u64::from(self.is_second_fault(place, None));
+        self.destroy_disk(place, for_us);
+        true
+    }
+
+    /// Destroys a node's disk. A new node takes over the slot after `for_us`.
+    pub(crate) fn destroy_disk(&mut self, place: usize, for_us: u64) {
         self.crash(place, 0);
         self.nodes[place].is_lost = true;
+        self.report(|| format!("node {place} loses its disk"));
         self.later(for_us, Repair::Reborn(place));
-        true
     }
 
     fn flip(&mut self, place: usize, pick: u64, for_us: u64) -> bool {
@@ -339,34 +362,19 @@ impl World {
             );
         }
         self.counts.disks_rejected += 1;
-        self.crash(place, 0);
-        self.nodes[place].is_lost = true;
         let wait_us = match self.phase {
             Phase::Recovering(_) => 10_000,
             _ => 1_000_000,
         };
-        self.later(wait_us, Repair::Reborn(place));
+        self.destroy_disk(place, wait_us);
     }
 
     /// Replaces a node that lost its disk by a new one.
     fn reborn(&mut self, place: usize) {
-        let id = self.new_node();
-        let node = &mut self.nodes[place];
-        if !node.is_lost {
-            return;
+        if self.nodes[place].is_lost {
+            self.replace_disk(place);
+            self.counts.reborn += 1;
         }
-        let old = std::mem::replace(&mut node.id, id);
-        node.disk = Disk::default();
-        node.incoming.clear();
-        node.broken_installs.clear();
-        node.replaced.clear();
-        node.is_lost = false;
-        self.places.remove(&old);
-        self.places.insert(id, place);
-        let moves_away = std::mem::take(&mut self.nodes[place].moves_away);
-        self.replace_lost(place, old, moves_away);
-        self.counts.reborn += 1;
-        self.boot(place);
     }
 
     /// Heals all faults at once.
@@ -381,13 +389,9 @@ impl World {
             let node: &mut Node = &mut self.nodes[place];
             (node.pauses, node.slow_syncs, node.slow_sync_us) = (0, 0, 0);
             node.clock.set_drift(now, 0);
-            if node.is_lost {
-                self.reborn(place);
-            } else if node.process.is_none() {
-                self.boot(place);
-            } else {
-                self.wake(place);
-            }
+            self.reborn(place);
+            self.restart(place);
+            self.wake(place);
         }
         self.begin_last_requests();
     }

@@ -1,8 +1,10 @@
-//! Final liveness and convergence checks: after all faults are healed, every shard must recover on its own within a
-//! timeout, and its replicas must be identical.
+//! Final liveness and convergence checks: after all faults are healed, placement must converge and every shard must
+//! recover within a timeout, and its replicas must be identical.
 
 use std::collections::BTreeMap;
 
+use ledger_meta::planner::PlacementStatus;
+use ledger_proof::system_entity::VaultState;
 use ledger_shard_core::effects::{Role, SnapshotPhase};
 use ledger_shard_core::query;
 use ledger_shard_core::rows::{VaultRow, VaultStatus, split_history_key, vault_range};
@@ -38,7 +40,9 @@ impl World {
 
     /// Checks whether the cluster is healthy; exceeding the timeout violates an invariant.
     pub(crate) fn check_recovery(&mut self, since: Micros) {
-        match self.unfinished() {
+        let status = self.placement_status();
+        self.resolve_blockers(status.as_ref());
+        match self.unfinished(status.as_ref()) {
             None => {
                 self.compare_replicas();
                 self.check_leftovers();
@@ -46,46 +50,48 @@ impl World {
                 self.phase = Phase::Done;
             }
             Some(what) if self.now > since + RECOVERY_TIMEOUT_US => {
-                self.fail("cluster recovers", what)
+                let waiting = self.describe_waiting();
+                self.fail("cluster recovers", format!("{what}; {status:?}; {waiting}"));
             }
             Some(_) => {}
         }
     }
 
     /// Describes the first reason why the cluster is not healthy yet.
-    fn unfinished(&self) -> Option<String> {
-        if !self.clients.are_idle() {
-            return Some(format!("clients are still waiting: {}", self.clients.describe_busy()));
-        }
-        if let Some(moving) = self.unfinished_move() {
-            return Some(moving);
-        }
-        if let Some(what) = self.undestroyed() {
-            return Some(what);
-        }
-        for plan in &self.plans {
-            let shard = plan.shard;
-            if let Some(change) = &plan.change {
-                let replicas: Vec<_> =
-                    self.nodes.iter().filter_map(|node| node.status(shard)).collect();
-                return Some(format!("shard {shard} is changing: {change:?}; {replicas:?}"));
-            }
-            if let Some(what) = self.unrepaired(plan) {
-                return Some(what);
+    fn unfinished(&self, status: Option<&PlacementStatus>) -> Option<String> {
+        let is_planner_idle = status.is_some_and(|status| *status == PlacementStatus::default());
+        let busy = || format!("clients are still waiting: {}", self.clients.describe_busy());
+        self.pending_operation()
+            .or_else(|| self.misplaced_replica())
+            .or_else(|| (!is_planner_idle).then(|| "the planner is not idle".to_owned()))
+            .or_else(|| (!self.clients.are_idle()).then(busy))
+            .or_else(|| self.unhealthy_shard())
+            .or_else(|| self.awake_shard())
+    }
+
+    /// Describes the first shard with a corrupt or lagging replica, or without a suitable leader.
+    fn unhealthy_shard(&self) -> Option<String> {
+        for shard in self.metadata.shards.iter().map(|shard| shard.id) {
+            let places = self.member_places(shard);
+            if let Some(place) = places.iter().find(|&&place| {
+                self.corrupt_parts(place).iter().any(|(corrupt, _)| *corrupt == shard)
+            }) {
+                return Some(format!(
+                    "corruption of shard {shard} on node {place} is not repaired"
+                ));
             }
             let last = self.checker.last_committed(shard);
             let Some(leader) = self.leader_place(shard) else {
                 return Some(format!("shard {shard} has no leader"));
             };
             // If all members have skewed clocks, there is no better leader.
-            let has_better = plan.members.keys().any(|place| !self.has_wrong_clock(*place));
+            let has_better = places.iter().any(|place| !self.has_wrong_clock(*place));
             if self.has_wrong_clock(leader) && has_better {
                 return Some(format!(
                     "shard {shard} is led by node {leader}, whose clock is skewed"
                 ));
             }
-            let places = plan.members.keys().chain(plan.learner.as_ref().map(|(place, _)| place));
-            for &place in places {
+            for place in places {
                 let Some(status) = self.nodes[place].status(shard) else {
                     return Some(format!("shard {shard} is not running on node {place}"));
                 };
@@ -100,16 +106,13 @@ impl World {
                 }
             }
         }
-        self.awake_shard()
+        None
     }
 
     /// Checks that all replicas have the same rows, and that these match the model.
     fn compare_replicas(&mut self) {
-        for number in 0..self.plans.len() {
-            let plan = &self.plans[number];
-            let shard = plan.shard;
-            let learner = plan.learner.as_ref().map(|(place, _)| place);
-            let places: Vec<usize> = plan.members.keys().chain(learner).copied().collect();
+        for shard in self.metadata.clone().shards.iter().map(|shard| shard.id) {
+            let places = self.member_places(shard);
             let mut first = None;
             let floors = self.floors(&places, shard);
             for place in places {
@@ -156,13 +159,13 @@ impl World {
         if !self.options.is_blind {
             recompute::check(disk, shard, &row, false)?;
         }
-        let mut vaults = owned_vaults(disk, shard).map_err(|error| error.to_string())?;
-        let expected = self.clients.vaults.iter().map(|(_, vault)| *vault);
-        let expected = expected.filter(|vault| self.vault_moves.owner(*vault).0 == shard);
+        let vaults = owned_vaults(disk, shard).map_err(|error| error.to_string())?;
+        // A quorum recovery does not recreate a deleted vault that it has lost.
+        let expected = self.metadata.vaults.values().filter(|one| one.shard == shard);
+        let expected = expected.map(|one| one.vault).filter(|&one| self.checker.tip(one).is_some());
         if shard != ShardId::SYSTEM && !expected.eq(vaults.iter().copied()) {
             return Err(format!("shard {shard} owns {vaults:?}"));
         }
-        vaults.sort_unstable();
         for vault in vaults {
             let row = query::stored_row(disk, vault).map_err(|error| error.to_string())?;
             self.check_vault(place, vault, &row)?;
@@ -194,8 +197,14 @@ impl World {
         if expected != tip {
             return Err(format!("vault {vault} ends with {tip:?}, not {expected:?}"));
         }
-        if self.checker.is_ended(vault) && !row.status.is_deleted() {
-            return Err(format!("vault {vault} is {:?}, but should be deleted", row.status));
+        if let Some(entity) = self.metadata.vaults.get(&vault) {
+            let is_as_recorded = match entity.state {
+                VaultState::Deleted => row.status.is_deleted(),
+                _ => row.status == VaultStatus::Active && row.log_epoch == entity.log_epoch,
+            };
+            if !is_as_recorded || row.is_released || row.owner_epoch != entity.owner_epoch {
+                return Err(format!("vault {vault} is {row:?}, but is recorded as {entity:?}"));
+            }
         }
         match row.status {
             VaultStatus::Purged if self.checker.may_be_purged(vault) => return Ok(()),

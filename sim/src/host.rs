@@ -10,9 +10,11 @@ use ledger_types::ShardId;
 
 use crate::boot;
 use crate::clock::Clock;
+use crate::control::Control;
 use crate::installation::marked_shards;
 use crate::node::{ApplyJob, LogJob, Process, SeenStatus};
-use crate::world::{Phase, Sabotage, Work, World};
+use crate::sabotage::Sabotage;
+use crate::world::{Work, World};
 
 impl World {
     /// Passes an input to the node in slot `place`, if it is running.
@@ -173,6 +175,7 @@ impl World {
         (seen.role, seen.term) = (role, term);
         self.counts.quiesced += u64::from(status.is_quiesced);
         seen.set_conf(&status.conf_state);
+        process.status_version += 1;
     }
 
     fn see_members(
@@ -217,9 +220,10 @@ impl World {
         if self.options.sabotage != Some(Sabotage::NoWakeOnRestart) {
             core.boot_counter = node.boot;
         }
-        let mut process = Process::new(core, self.swarm.apply, node.id, self.now);
-        // During setup nothing has been truncated, and requests are not retried.
-        let sleeps = self.swarm.sleeps && self.phase != Phase::Setup;
+        let bootstrap = self.bootstrap.clone().expect("the initial members exist");
+        let control = Control::new(bootstrap, core.tick_ms);
+        let mut process = Process::new(core, control, &self.swarm, node.id, self.now);
+        let sleeps = self.swarm.sleeps;
         let marked = marked_shards(&node.disk);
         process.corrupt = marked.iter().map(|&shard| (shard, true)).collect();
         let is_awake = |record: &ReplicaBoot| {
@@ -235,6 +239,7 @@ impl World {
         let process = node.process.as_mut().expect("it was just started");
         // Only a leader can provide a state, and the others may be hibernated.
         process.inbox.extend(marked.into_iter().map(|shard| Input::Campaign { shard }));
+        self.load_cache(place);
         self.counts.boots += 1;
         self.report(|| format!("node {place} starts"));
         self.work_after(place, 0, Work::Tick);
@@ -259,6 +264,7 @@ impl World {
         };
         let shard = record.shard;
         process.shards.insert(shard, seen);
+        process.status_version += 1;
         let term = lost_term(&record, boot::stored_promise(&node.disk, shard));
         if is_without_state(&record) {
             process.corrupt.insert(shard, true);
@@ -285,6 +291,7 @@ fn needed_shard(input: &Input) -> Option<(ShardId, bool)> {
         Input::Message { message, .. } => Some((message.shard, false)),
         Input::LogCorrupt { shard } => Some((*shard, false)),
         Input::TransferLeader { shard, .. }
+        | Input::Campaign { shard }
         | Input::GiveUpLead { shard, .. }
         | Input::ChangeMembers { shard, .. } => Some((*shard, false)),
         _ => None,

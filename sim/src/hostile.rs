@@ -7,10 +7,11 @@
 use std::collections::VecDeque;
 
 use ledger_shard_core::command::CommandKind;
+use ledger_shard_core::command::init_vault::InitVault;
 use ledger_shard_core::effects::{RaftMessage, ReplicaStatus, Role};
 use ledger_shard_core::entry::{Command, EntryBuilder, EntryKind, entry_checksum};
 use ledger_shard_core::message_checksum;
-use ledger_types::{NodeId, ReplicaId, ShardId, VaultRef};
+use ledger_types::{NodeId, ReplicaId, VaultRef};
 use prost::Message as _;
 
 use crate::actions::FaultAction;
@@ -186,7 +187,7 @@ impl World {
     }
 
     fn replica_status(&self, injection: FaultAction, place: usize) -> Option<ReplicaStatus> {
-        let shard = ShardId(injection.group as u64 % self.plans.len() as u64);
+        let shard = self.pick_shard(injection.group).id;
         let status = self.nodes[place].status(shard)?;
         // A replica that waits for its first snapshot has no state to lie about.
         (status.last_index > 0).then_some(status)
@@ -251,6 +252,8 @@ fn append(status: &ReplicaStatus, term: u64, data: &[u8]) -> WireMessage {
 fn vault_entry() -> Vec<u8> {
     let mut builder = EntryBuilder::new(ReplicaId(NOBODY), 1);
     let (kind, vault) = (CommandKind::InitVault as u8, VaultRef::new(1, NOBODY));
-    builder.push(&Command { kind, vault, owner_epoch: EPOCH, body: &[1] }.encode());
+    builder.push(
+        &Command { kind, vault, owner_epoch: EPOCH, body: &InitVault::default().encode() }.encode(),
+    );
     builder.finish()
 }

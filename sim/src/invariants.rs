@@ -5,6 +5,7 @@
 
 pub(crate) mod chain;
 mod members;
+mod metadata;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -12,6 +13,7 @@ use ledger_shard_core::boot::is_without_state;
 use ledger_shard_core::effects::{
     CommittedEntries, ConfState, HardState, Persist, RaftMessage, ReplicaBoot, ReplicaStatus, Role,
 };
+use ledger_shard_core::entry::LogEntry;
 use ledger_types::{ReplicaId, ShardId, VaultRef};
 use prost::Message as _;
 
@@ -71,6 +73,10 @@ fn acknowledged(from: ReplicaId, durable: &DurableState, term: u64, index: u64) 
         "replica {from} acknowledges index {index} in term {term}, but has {last} in term {durable_term}"
     );
     Err(("acknowledged before durable", detail))
+}
+
+fn entry_digest(entry: &LogEntry) -> u128 {
+    fingerprint::of(entry.term << 2 | entry.kind as u64, &entry.data)
 }
 
 /// The state of the invariant checker.
@@ -152,7 +158,7 @@ impl Checker {
         committed.members.iter().try_for_each(|update| members.changed(shard, update))?;
         let log = self.logs.entry(shard).or_default();
         for entry in &committed.entries {
-            let print = fingerprint::of(entry.term << 2 | entry.kind as u64, &entry.data);
+            let print = entry_digest(entry);
             let place = (entry.index - ReplicaBoot::FIRST.0 - 1) as usize;
             match log.get(place) {
                 Some(&known) if known == print => {}
@@ -324,6 +330,37 @@ impl Checker {
     /// Records that a replica is gone with its disk, or durably marked for its destruction.
     pub(crate) fn buried(&mut self, replica_id: ReplicaId) {
         self.buried.insert(replica_id);
+    }
+
+    /// True if a replica was ever started.
+    pub(crate) fn has_started(&self, replica_id: ReplicaId) -> bool {
+        self.replicas.contains_key(&replica_id)
+    }
+
+    /// The highest index that a replica has durably applied.
+    pub(crate) fn durably_applied(&self, replica_id: ReplicaId) -> u64 {
+        self.replicas.get(&replica_id).map_or(0, |durable| durable.applied)
+    }
+
+    /// The newest committed configuration of a shard; `None` if it has never changed.
+    pub(crate) fn conf(&self, shard: ShardId) -> Option<&ConfState> {
+        self.members.get(&shard)?.conf.as_ref()
+    }
+
+    /// Records a quorum recovery: this replica's log is the committed one, and later terms of the lost quorum may be
+    /// used again.
+    pub(crate) fn restart_shard(&mut self, survivor: &ReplicaBoot) {
+        let log = self.logs.entry(survivor.shard).or_default();
+        log.truncate((survivor.applied - ReplicaBoot::FIRST.0) as usize);
+        log.extend(survivor.entries.iter().map(entry_digest));
+        let is_lost = |shard, term| shard == survivor.shard && term > survivor.hard_state.term;
+        self.leaders.retain(|&(shard, term), _| !is_lost(shard, term));
+    }
+
+    /// Records the configuration that a quorum recovery has forced at this index.
+    pub(crate) fn reconfigured(&mut self, shard: ShardId, index: u64, conf: ConfState) {
+        let members = self.members.entry(shard).or_default();
+        (members.index, members.conf) = (index, Some(conf));
     }
 
     /// True if everything that is known to be committed in a shard is durable in a replica's log.

@@ -11,8 +11,9 @@ use ledger_shard_core::lease::{Lease, LeaseRead, PublishedLease};
 use ledger_types::ShardId;
 
 use crate::node::Process;
+use crate::sabotage::Sabotage;
 use crate::workload::Waiter;
-use crate::world::{Phase, Sabotage, World};
+use crate::world::{Phase, World};
 
 /// The leases of one process.
 #[derive(Default)]
@@ -65,8 +66,9 @@ impl World {
         if !self.swarm.keeps_leases || self.phase != Phase::Faults {
             return;
         }
+        let metadata = self.metadata.clone();
         for place in 0..self.nodes.len() {
-            for shard in (0..self.plans.len() as u64).map(ShardId) {
+            for shard in metadata.shards.iter().map(|shard| shard.id) {
                 let node = &self.nodes[place];
                 if node.pauses > 0 || node.seen(shard).is_none_or(|seen| seen.role != Role::Leader)
                 {
@@ -86,7 +88,8 @@ impl World {
         self.read_index(place, shard, token);
     }
 
-    fn read_index(&mut self, place: usize, shard: ShardId, token: Token) {
+    /// Starts a read index round.
+    pub(crate) fn read_index(&mut self, place: usize, shard: ShardId, token: Token) {
         let deadline_ms = self.deadline_ms(place);
         self.give(place, Input::Read { shard, token, deadline_ms });
     }

@@ -1,8 +1,10 @@
 //! Deterministic simulation testing of a whole cluster, in the style of FoundationDB and TigerBeetle.
 //!
-//! The production core and state machine run on simulated disks, networks, clocks and clients. Faults are injected, and
-//! invariants are checked after every event. A run is fully determined by its seed: the library starts no threads and
-//! uses no real clock or disk. Only the binary reads and writes action files.
+//! The production core, state machine, controllers and planner run on simulated disks, networks, clocks and clients.
+//! Faults are injected, and invariants are checked after every event. A run is fully determined by its seed: the
+//! library starts no threads and uses no real clock or disk.
+//!
+//! Only the binary reads and writes action files.
 //!
 //! A *place* is a node slot, numbered from 0. When a node loses its disk, a new node takes over the slot.
 
@@ -12,8 +14,11 @@ mod budget;
 mod chance;
 mod clock;
 mod clock_guard;
+mod control;
+mod convergence;
 mod corruption;
 mod destruction;
+mod disaster;
 mod disk;
 mod faults;
 mod finale;
@@ -24,16 +29,20 @@ mod installation;
 mod invariants;
 mod leases;
 mod members;
+mod metadata;
+mod metadata_cache;
 mod network;
 mod node;
+mod operator;
+mod placement;
 mod quiescence;
 mod raft_header;
 mod readiness;
 mod recompute;
 pub mod replay;
 mod report;
-mod resize;
 mod run;
+mod sabotage;
 mod setup;
 pub mod shrink;
 mod snapshots;
@@ -49,4 +58,5 @@ pub use faults::Fault;
 pub use fingerprint::Fingerprint;
 pub use report::{Counts, Violation};
 pub use run::{Outcome, run};
-pub use world::{Options, Sabotage};
+pub use sabotage::Sabotage;
+pub use world::Options;

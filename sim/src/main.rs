@@ -13,6 +13,9 @@ use std::process::ExitCode;
 use clap::Parser;
 use ledger_sim::{Action, Counts, Options, Outcome, Sabotage, replay, run, shrink};
 
+/// Number of events that are printed for a failed run.
+const LAST_EVENTS: usize = 300;
+
 /// Simulate clusters from seeds and check invariants after every event.
 #[derive(Parser)]
 #[command(name = "ledger-sim", version)]
@@ -41,7 +44,10 @@ struct Arguments {
     /// Write the actions of a failure here instead of to sim-<seed>.jsonl.
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
-    /// Print the last events of a run, even if every invariant held.
+    /// Report each failing seed in one line and continue, instead of shrinking the first one.
+    #[arg(long, conflicts_with_all = ["replay", "save"])]
+    keep_going: bool,
+    /// Print all events of a run. Otherwise only the last ones of a failed run are printed.
     #[arg(long)]
     trace: bool,
 }
@@ -71,7 +77,7 @@ fn replay_file(path: &Path, arguments: &Arguments) -> ExitCode {
     let outcome = run(&options, Some(&actions));
     println!("seed {}, {} actions, {} events", options.seed, actions.len(), outcome.events);
     if arguments.trace || outcome.violation.is_some() {
-        print_trace(&outcome);
+        print_trace(&outcome, arguments);
     }
     match &outcome.violation {
         Some(violation) => {
@@ -92,6 +98,7 @@ fn run_seeds(arguments: &Arguments) -> ExitCode {
     let count = arguments.seeds.unwrap_or(count_default);
     let begin = now();
     let (mut counts, mut events, mut simulated_us) = (Counts::default(), 0, 0);
+    let mut failures = 0;
     for seed in (0..count).map(|number| first.wrapping_add(number)) {
         let mut options = Options::new(seed, arguments.events);
         options.sabotage = arguments.sabotage;
@@ -102,11 +109,15 @@ fn run_seeds(arguments: &Arguments) -> ExitCode {
         counts.add(&outcome.counts);
         events += outcome.events;
         simulated_us += outcome.ended_us;
-        if outcome.violation.is_some() {
+        if outcome.violation.is_some() && !arguments.keep_going {
             return report_failure(&options, outcome, arguments);
         }
         if arguments.trace {
-            print_trace(&outcome);
+            print_trace(&outcome, arguments);
+        }
+        if let Some(violation) = &outcome.violation {
+            println!("seed {seed}: {violation}");
+            failures += 1;
         }
         if count == 1 {
             println!("fingerprint {:032x}", outcome.fingerprint.value());
@@ -119,6 +130,10 @@ fn run_seeds(arguments: &Arguments) -> ExitCode {
         simulated_us as f64 / 1e6,
         events as f64 / seconds
     );
+    if failures > 0 {
+        println!("{failures} seeds failed");
+        return ExitCode::from(1);
+    }
     println!("every invariant held");
     ExitCode::SUCCESS
 }
@@ -134,7 +149,7 @@ fn report_failure(options: &Options, outcome: Outcome, arguments: &Arguments) ->
     let mut reported = options.clone();
     reported.keeps_trace = true;
     let last = run(&reported, Some(&shrunk.actions));
-    print_trace(&last);
+    print_trace(&last, arguments);
     println!("{} actions after {} runs:", shrunk.actions.len(), shrunk.runs);
     for action in &shrunk.actions {
         println!("  {action:?}");
@@ -160,8 +175,9 @@ fn save(path: &Path, options: &Options, actions: &[Action]) {
     }
 }
 
-fn print_trace(outcome: &Outcome) {
-    for line in &outcome.trace {
+fn print_trace(outcome: &Outcome, arguments: &Arguments) {
+    let skipped = if arguments.trace { 0 } else { outcome.trace.len().saturating_sub(LAST_EVENTS) };
+    for line in &outcome.trace[skipped..] {
         println!("{line}");
     }
 }

@@ -56,6 +56,12 @@ impl Network {
         self.links[from][to].cuts == 0
     }
 
+    /// Draws whether a message in this direction arrives.
+    pub(crate) fn delivers(&mut self, from: usize, to: usize) -> bool {
+        let loss = if self.is_healed { 0 } else { self.pace.drop + self.extra_drop };
+        from == to || (self.is_open(from, to) && !self.chance.hits(loss))
+    }
+
     /// Ends all losses and cuts.
     pub(crate) fn heal(&mut self) {
         for link in self.links.iter_mut().flatten() {
@@ -117,7 +123,8 @@ impl World {
         }
     }
 
-    fn arrival(&mut self, from: usize, to: usize) -> Micros {
+    /// When a message that is sent now arrives.
+    pub(crate) fn arrival(&mut self, from: usize, to: usize) -> Micros {
         let network = &mut self.network;
         let pace = network.pace;
         let mut delay = pace.delay_us + network.chance.below(pace.jitter_us + 1);

@@ -5,23 +5,30 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
-use ledger_shard_core::apply::{Applier, ApplyConfig};
+use ledger_shard_core::apply::Applier;
 use ledger_shard_core::clocks::{ClusterClock, MEMBERS_UNKNOWN};
 use ledger_shard_core::effects::{
     CommittedEntries, ConfState, FetchLog, Input, InstallSnapshot, Now, Persist, ProposedCommand,
     ReplicaBoot, ReplicaStatus, Role, StoppedReplica, TruncateLog,
 };
+use ledger_shard_core::quorum_recovery::QuorumRecovery;
+use ledger_shard_core::rows::{VaultRow, split_vault_row_key, vault_rows_range};
 use ledger_shard_core::snapshot::SnapshotId;
+use ledger_shard_core::view::Family;
 use ledger_shard_core::{CoreConfig, NodeCore};
-use ledger_types::{NodeId, ReplicaId, ShardId};
+use ledger_types::{NodeId, ReplicaId, ShardId, StoreId, VaultRef};
 
 use crate::clock::{Clock, Micros};
 use crate::clock_guard::ClockGuard;
+use crate::control::Control;
 use crate::disk::Disk;
 use crate::installation::Installation;
 use crate::leases::Leases;
+use crate::metadata_cache::MetadataCache;
+use crate::placement::Placement;
 use crate::readiness::Watch;
 use crate::snapshots::{SnapshotCopy, Transfer};
+use crate::swarm::Swarm;
 
 /// Unfinished log batches at which steps pause, as in production.
 const LOG_BATCHES_MAX: usize = 2;
@@ -30,7 +37,10 @@ const LOG_BATCHES_MAX: usize = 2;
 #[derive(Default)]
 pub(crate) struct Node {
     pub(crate) place: usize,
+    /// The ID that `_system` has assigned; 0 until the node has joined.
     pub(crate) id: NodeId,
+    pub(crate) name: String,
+    pub(crate) store: StoreId,
     /// Number of process starts in this slot; work of earlier processes is ignored.
     pub(crate) boot: u64,
     pub(crate) disk: Disk,
@@ -52,14 +62,21 @@ pub(crate) struct Node {
     pub(crate) slow_syncs: u32,
     /// The disk is lost: the node stays down until it is replaced.
     pub(crate) is_lost: bool,
-    /// True if the replicas of a lost disk move to other nodes where possible.
-    pub(crate) moves_away: bool,
+    /// True if the node that replaces a lost one has another name, so that it does not inherit the replicas.
+    pub(crate) gets_new_name: bool,
+    /// The slot was scaled away: its process is not restarted.
+    pub(crate) is_absent: bool,
+    /// Shards whose replica this node has destroyed.
+    pub(crate) destroyed: BTreeSet<ShardId>,
 }
 
 /// In-memory state of a node's process, lost in a crash.
 pub(crate) struct Process {
     pub(crate) core: NodeCore,
     pub(crate) applier: Applier,
+    pub(crate) cache: MetadataCache,
+    pub(crate) control: Control,
+    pub(crate) placement: Placement,
     /// Clock readings of the peers that this process receives messages from.
     pub(crate) clocks: ClusterClock,
     pub(crate) guard: ClockGuard,
@@ -72,6 +89,8 @@ pub(crate) struct Process {
     pub(crate) apply: VecDeque<ApplyJob>,
     pub(crate) is_apply_due: bool,
     pub(crate) shards: BTreeMap<ShardId, SeenStatus>,
+    /// Changes whenever a replica starts, stops or reports a new status.
+    pub(crate) status_version: u64,
     /// Replicas that have received no request or message since startup.
     pub(crate) hibernated: BTreeMap<ShardId, ReplicaBoot>,
     pub(crate) outgoing: BTreeMap<SnapshotId, Rc<SnapshotCopy>>,
@@ -79,6 +98,8 @@ pub(crate) struct Process {
     pub(crate) installing: BTreeMap<ShardId, Installation>,
     /// Removed replicas that the core was told to stop.
     pub(crate) destroying: BTreeSet<ReplicaId>,
+    /// Replicas that the core was told to stop for a quorum recovery.
+    pub(crate) recovering: BTreeMap<ShardId, QuorumRecovery>,
     /// The shard whose rows are being replaced or deleted.
     pub(crate) changing: Option<ShardId>,
     /// State of the readiness check.
@@ -145,11 +166,22 @@ pub(crate) enum ApplyJob {
 
 impl Process {
     /// A process without replicas that starts now.
-    pub(crate) fn new(core: CoreConfig, apply: ApplyConfig, id: NodeId, now: Micros) -> Process {
+    pub(crate) fn new(
+        core: CoreConfig,
+        control: Control,
+        swarm: &Swarm,
+        id: NodeId,
+        now: Micros,
+    ) -> Process {
         Process {
             watch: Watch::new(now, core.tick_ms),
             core: NodeCore::new(core, id),
-            applier: Applier::new(apply),
+            applier: Applier::new(swarm.apply),
+            cache: MetadataCache::new(),
+            control,
+            status_version: 0,
+            placement: Placement::new(id, swarm),
+            recovering: BTreeMap::new(),
             clocks: ClusterClock::new(MEMBERS_UNKNOWN),
             guard: ClockGuard::default(),
             corrupt: BTreeMap::new(),
@@ -192,6 +224,20 @@ impl Process {
 }
 
 impl Node {
+    /// True once the node has joined the cluster.
+    pub(crate) fn is_registered(&self) -> bool {
+        self.id != NodeId(0)
+    }
+
+    /// The vaults whose rows are released, including corrupt rows.
+    pub(crate) fn released_vaults(&self) -> impl Iterator<Item = VaultRef> {
+        let (from, to) = vault_rows_range();
+        let rows = self.disk.range(Family::Vaults, &from, &to);
+        let released =
+            rows.filter(|(_, row)| VaultRow::decode(row).is_ok_and(|row| row.is_released));
+        released.filter_map(|(key, _)| split_vault_row_key(key))
+    }
+
     /// The running process, if it is not paused.
     pub(crate) fn awake(&mut self) -> Option<&mut Process> {
         if self.pauses == 0 { self.process.as_mut() } else { None }

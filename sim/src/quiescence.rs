@@ -12,8 +12,9 @@ use ledger_types::ShardId;
 use crate::chance::{Chance, Purpose};
 use crate::clock::Micros;
 use crate::faults::Fault;
+use crate::sabotage::Sabotage;
 use crate::swarm::Swarm;
-use crate::world::{Options, Sabotage, World};
+use crate::world::{Options, World};
 
 /// Election timeouts for which a quiesced replica may be stale: one to detect an unresponsive node, and the rest for
 /// clock drift and lost messages. The wake queue adds up to a tick per shard.
@@ -38,8 +39,7 @@ pub(crate) fn draw(options: &Options, swarm: &mut Swarm) {
     swarm.core.wakes_per_tick = chance.pick(&[1, 2, 64]) as usize;
     swarm.lulls = chance.pick(&[0, 10_000, 50_000]);
     if chance.hits(150_000) {
-        let extra = swarm.shards.iter().cycle().take(EXTRA_SHARDS).cloned();
-        swarm.shards.extend(extra.collect::<Vec<_>>());
+        swarm.data_shards += EXTRA_SHARDS;
     }
     if chance.hits(300_000) || breaks_waking {
         make_mostly_idle(swarm);
@@ -67,15 +67,17 @@ impl World {
     /// Fails if a quiesced replica has had a stale view of its shard for too long.
     pub(crate) fn check_quiescence(&mut self) {
         let core = &self.swarm.core;
-        let ticks_max = STALE_TIMEOUTS_MAX * core.election_ticks + self.plans.len();
+        let ticks_max = STALE_TIMEOUTS_MAX * core.election_ticks + self.metadata.shards.len();
         let time_max_us = ticks_max as u64 * core.tick_ms * 1_000;
         let before = std::mem::take(&mut self.stale_replicas);
-        let members = self.plans.iter().flat_map(|plan| {
-            let learner = plan.learner.iter().map(|(place, _)| place);
-            plan.members.keys().chain(learner).map(|place| (*place, plan.shard))
+        let members = self.metadata.shards.iter().flat_map(|shard| {
+            // A removed replica may stay quiesced until it is destroyed.
+            let members = shard.replicas.iter().filter(|one| one.in_new_set);
+            members.filter_map(|one| Some((self.place_of(one.node)?, shard.id, one.replica_id)))
         });
-        for (place, shard) in members.collect::<Vec<_>>() {
-            let status = self.nodes[place].status(shard).filter(|status| status.is_quiesced);
+        for (place, shard, replica_id) in members.collect::<Vec<_>>() {
+            let status = self.nodes[place].status(shard);
+            let status = status.filter(|one| one.is_quiesced && one.replica_id == replica_id);
             let Some(status) = status.filter(|_| self.is_ticking(place)) else { continue };
             self.counts.polls_quiesced += 1;
             let reason = match status.role {
@@ -100,7 +102,8 @@ impl World {
         let seen = self.nodes[leader].seen(status.shard);
         let leads = seen.is_some_and(|seen| (seen.role, seen.term) == (Role::Leader, status.term));
         // Only the new leader can wake a follower that has missed an election.
-        let is_connected = (0..self.nodes.len()).all(|other| self.are_connected(place, other));
+        let mut others = self.member_places(status.shard).into_iter();
+        let is_connected = others.all(|other| self.are_connected(place, other));
         (!leads && is_connected).then_some("its leader has stepped down")
     }
 
@@ -115,7 +118,11 @@ impl World {
             let is_current = theirs.is_some_and(|theirs| {
                 (theirs.term, theirs.applied) == (status.term, status.applied) && !theirs.is_corrupt
             });
-            if !is_current && self.are_connected(place, other) {
+            // A node that has not created its replica yet cannot respond.
+            if !is_current
+                && self.has_replica(other, status.shard, member.replica.replica_id)
+                && self.are_connected(place, other)
+            {
                 return Some("a reachable member needs it");
             }
         }

@@ -1,19 +1,17 @@
-//! Runs the production readiness check, with the plan in place of `_system`.
+//! Runs the production readiness check on each node's metadata cache.
 //!
 //! Verifies the guarantee that orchestrators rely on: while every node reports ready, any one of them may lose its
 //! disk.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use ledger_meta::readiness::{ReadinessView, ReplicaProgress, ReplicaWatch};
-use ledger_proof::system_entity::{NodeEntity, NodeState, ReplicaRole, ShardEntity, ShardReplica};
-use ledger_types::{NodeId, ReplicaId, ShardId, StoreId};
+use ledger_proof::system_entity::{NodeState, ShardEntity};
+use ledger_types::ShardId;
 
 use crate::boot;
 use crate::clock::Micros;
-use crate::members::{Change, ShardPlan};
 use crate::node::Process;
 use crate::world::World;
 
@@ -27,129 +25,69 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(1_000_000);
 pub(crate) struct Watch {
     since: Micros,
     replicas: ReplicaWatch,
+    /// The result of the last check.
+    pub(crate) is_ready: bool,
 }
 
 impl Watch {
     /// The state for a process that starts now.
     pub(crate) fn new(now: Micros, tick_ms: u64) -> Watch {
         let hearing_time = Duration::from_millis(tick_ms) * LEADER_CONTACT_TICKS;
-        Watch { since: now, replicas: ReplicaWatch::new(hearing_time, WAIT_TIMEOUT) }
+        Watch {
+            since: now,
+            replicas: ReplicaWatch::new(hearing_time, WAIT_TIMEOUT),
+            is_ready: false,
+        }
     }
 }
 
 impl World {
     /// Runs every node's readiness check; if all are ready, every shard must survive the loss of one more disk.
     pub(crate) fn check_readiness(&mut self) {
-        let (nodes, shards) = (self.directory_nodes(), self.directory_shards());
         let mut are_ready = true;
         for node in &mut self.nodes {
             let is_paused = node.pauses > 0;
             let Some(process) = &mut node.process else {
-                are_ready = false;
+                are_ready &= node.is_absent;
                 continue;
             };
             let replicas = standings(process);
             let outcome = process.watch.replicas.update(&ReadinessView {
                 now: Duration::from_micros(self.now - process.watch.since),
                 node: node.id,
-                nodes: &nodes,
-                shards: &shards,
+                nodes: &process.cache.metadata.nodes,
+                shards: &process.cache.metadata.shards,
                 replicas: &replicas,
                 snapshot_bytes: 0,
             });
-            are_ready &= !outcome.is_held && !is_paused;
+            process.watch.is_ready = !outcome.is_held && !is_paused;
+            are_ready &= process.watch.is_ready;
         }
         if are_ready {
             self.counts.polls_all_ready += 1;
-            let lagging = self.plans.iter().find_map(|plan| self.lacks_copy(plan));
+            let lagging = self.metadata.shards.iter().find_map(|shard| self.lacks_copy(shard));
             if let Some(detail) = lagging {
                 self.fail("ready means safe", detail);
             }
         }
     }
 
-    /// Why a shard would not survive the loss of one more disk, if there is a reason.
-    fn lacks_copy(&self, plan: &ShardPlan) -> Option<String> {
-        let shard = plan.shard;
-        if let Some(Change::Replace { lost: Some(_), .. }) = plan.change {
-            return Some(format!("shard {shard}: {:?} is not done", plan.change));
-        }
-        if let Some(lost) = plan.lost.front() {
-            return Some(format!("shard {shard}: {lost:?} is not replaced"));
-        }
-        plan.members.keys().find_map(|&place| {
-            let disk = &self.nodes[place].disk;
+    /// Why a shard lacks a copy that a running node must provide, if it does.
+    fn lacks_copy(&self, entity: &ShardEntity) -> Option<String> {
+        let shard = entity.id;
+        entity.replicas.iter().filter(|one| !one.is_given_up()).find_map(|replica| {
+            let host = self.metadata.node(replica.node).expect("replicas are on known nodes");
+            let mut running = self.nodes.iter().filter(|node| node.process.is_some());
+            let node = running.find(|node| node.name == host.name)?;
+            if host.state == NodeState::Removed {
+                return Some(format!("shard {shard}: {replica:?} is not replaced"));
+            }
             // A corrupt row is a separate fault, detected when it is read.
-            let applied = boot::shard_row(disk, shard).ok()?.applied_index;
-            (applied == 0).then(|| format!("shard {shard} has no state at {place}"))
+            let applied = boot::shard_row(&node.disk, shard).ok()?.applied_index;
+            let is_voter = replica.in_new_set && (replica.in_old_set || !entity.is_changing());
+            (is_voter && applied == 0)
+                .then(|| format!("shard {shard} has no state at {}", node.place))
         })
-    }
-
-    /// The nodes as `_system` lists them: the current ones, and those whose disks were lost.
-    fn directory_nodes(&self) -> Vec<Arc<NodeEntity>> {
-        let living = self.nodes.iter().map(|node| (node.id, node.place, NodeState::Active));
-        let lost = self.plans.iter().filter_map(|plan| match plan.change {
-            Some(Change::Replace { old: (place, _), lost: Some(node), .. }) => {
-                Some((node, place, NodeState::Removed))
-            }
-            _ => None,
-        });
-        let waiting = self.plans.iter().flat_map(|plan| &plan.lost);
-        let waiting = waiting.map(|one| (one.node, one.place, NodeState::Removed));
-        let nodes = living.chain(lost).chain(waiting);
-        nodes.map(|(id, place, state)| Arc::new(node_entity(id, place, state))).collect()
-    }
-
-    fn directory_shards(&self) -> Vec<Arc<ShardEntity>> {
-        self.plans.iter().map(|plan| Arc::new(self.directory_shard(plan))).collect()
-    }
-
-    pub(crate) fn directory_shard(&self, plan: &ShardPlan) -> ShardEntity {
-        if let Some(Change::Resize) = plan.change {
-            return self.resizes[&plan.shard].entity().clone();
-        }
-        let (leaving, incoming) = match plan.change {
-            Some(Change::Replace { old: (_, old), new, place, lost }) => {
-                (Some((old, lost)), Some((place, new)))
-            }
-            _ => (None, None),
-        };
-        let replica = |node: NodeId, replica_id: ReplicaId| ShardReplica {
-            in_old_set: leaving.is_some(),
-            is_added: true,
-            ..ShardReplica::bootstrapping(node, replica_id)
-        };
-        let members = plan.members.iter().map(|(&place, &replica_id)| {
-            let waiting = plan.lost.iter().find(|one| one.replica_id == replica_id);
-            let here = waiting.map_or(self.nodes[place].id, |one| one.node);
-            match leaving {
-                Some((old, lost)) if old == replica_id => {
-                    ShardReplica { in_new_set: false, ..replica(lost.unwrap_or(here), replica_id) }
-                }
-                _ => replica(here, replica_id),
-            }
-        });
-        let newcomer = incoming.map(|(place, replica_id)| ShardReplica {
-            role: ReplicaRole::Learner,
-            in_old_set: false,
-            ..replica(self.nodes[place].id, replica_id)
-        });
-        ShardEntity { id: plan.shard, epoch: 2, replicas: members.chain(newcomer).collect() }
-    }
-}
-
-/// A node as `_system` lists it. A replacement node keeps the name of its slot.
-pub(crate) fn node_entity(id: NodeId, place: usize, state: NodeState) -> NodeEntity {
-    let mut public_key = [0; 32];
-    public_key[..8].copy_from_slice(&id.0.to_be_bytes());
-    NodeEntity {
-        id,
-        name: format!("node{place}"),
-        store_id: StoreId([0; 16]),
-        address: String::new(),
-        public_key,
-        state,
-        zone: String::new(),
     }
 }
 

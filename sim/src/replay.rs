@@ -6,7 +6,8 @@ use thiserror::Error;
 
 use crate::actions::{Act, Action};
 use crate::run::with_end;
-use crate::world::{Options, Sabotage};
+use crate::sabotage::Sabotage;
+use crate::world::Options;
 
 /// Version of the action file format.
 const VERSION: u32 = 1;

@@ -24,7 +24,7 @@ pub struct Outcome {
     pub ended_us: u64,
     /// Event counts.
     pub counts: Counts,
-    /// The last events as text, if they were kept.
+    /// The events as text, if they were kept.
     pub trace: Vec<String>,
 }
 

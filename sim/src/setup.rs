@@ -1,130 +1,84 @@
-//! The commands that create the first `_system` entities and every vault, before any fault.
+//! The first phase of a run, without faults: the cluster bootstraps, nodes join, and the clients' vaults are created.
 //!
-//! They are ordinary log commands, and are retried until each is applied.
+//! Each step is derived from the metadata, and its commands are idempotent.
 
 use ledger_meta::commands::{
-    ActivateVault, BootstrapCluster, CreateNamespace, CreateShards, CreateSibling, CreateVault,
-    InitialMember, Retention, SystemCommand,
+    BootstrapCluster, CreateNamespaceAs, CreateShards, CreateVault, Retention, SystemCommand,
 };
 use ledger_proof::Threshold;
-use ledger_shard_core::command::CommandKind;
-use ledger_shard_core::command::init_vault::InitVault;
-use ledger_shard_core::effects::Input;
-use ledger_shard_core::entry::Command;
-use ledger_types::{ClusterId, NamespaceId, ShardId, StoreId, VaultId, VaultRef};
+use ledger_proof::system_entity::VaultState;
+use ledger_shard_core::entry::FEATURE_LEVEL;
+use ledger_types::{ClusterId, NamespaceId, VaultRef};
 
-use crate::swarm::Swarm;
-use crate::workload::{EPOCH, Waiter};
+use crate::clock::Micros;
+use crate::members::BOOTSTRAPPED_AT_NS;
+use crate::node::Node;
 use crate::world::World;
 
-/// A setup command that must be applied before the workload starts.
-pub(crate) struct Step {
-    shard: ShardId,
-    command: Vec<u8>,
-    /// True while the command is in flight. It is resent if the outcome is unknown.
-    pub(crate) is_requested: bool,
-    pub(crate) is_done: bool,
-}
-
-/// The setup commands that must be applied before the workload starts.
-pub(crate) fn steps(swarm: &Swarm, moves_vaults: bool) -> Vec<Step> {
-    let mut steps: Vec<Step> = directory(swarm, moves_vaults)
-        .iter()
-        .map(|command| {
-            let body = command.encode().expect("the initial metadata commands are valid");
-            step(ShardId::SYSTEM, VaultRef::SYSTEM, CommandKind::System, &body)
-        })
-        .collect();
-    for shard in 1..swarm.shards.len() as u64 {
-        steps.extend((0..swarm.vaults_per_shard).map(|vault| {
-            let body = InitVault::default().encode();
-            step(ShardId(shard), VaultRef::new(shard, vault), CommandKind::InitVault, &body)
-        }));
-    }
-    steps
-}
-
-fn step(shard: ShardId, vault: VaultRef, kind: CommandKind, body: &[u8]) -> Step {
-    let command = Command { kind: kind as u8, vault, owner_epoch: EPOCH, body }.encode();
-    Step { shard, command, is_requested: false, is_done: false }
-}
-
-/// The first entities of `_system`. It only has to know the vaults if they move.
-fn directory(swarm: &Swarm, moves_vaults: bool) -> Vec<SystemCommand> {
-    let initial_member = |place: usize| InitialMember {
-        name: format!("node{place}"),
-        store_id: StoreId([place as u8 + 1; 16]),
-        public_key: [place as u8 + 1; 32],
-        address: format!("node{place}.example:7000"),
-        zone: String::new(),
-    };
-    let found = BootstrapCluster {
-        cluster: ClusterId([1; 16]),
-        bootstrapped_at_ns: 1_767_000_000_000_000_000,
-        feature_level: 1,
-        replication_factor: 3,
-        data_shards: swarm.shards.len() as u32 - 1,
-        threshold: Threshold::Majority,
-        domain: "sim.example".to_owned(),
-        initial_members: (0..swarm.nodes).map(initial_member).collect(),
-    };
-    let data_shards = found.data_shards;
-    let created =
-        |count| SystemCommand::CreateShards(CreateShards { count, replication_factor: 3 });
-    let mut commands = vec![SystemCommand::BootstrapCluster(found)];
-    if !moves_vaults {
-        commands.push(created(data_shards));
-        return commands;
-    }
-    // One after the other: `_system` places a vault on the emptiest shard, which is the newest.
-    for shard in 1..=data_shards {
-        commands.push(match shard {
-            2 => SystemCommand::CreateSibling(CreateSibling { shard: ShardId(1) }),
-            _ => created(shard),
-        });
-        commands.extend(vaults_of(shard.into(), swarm.vaults_per_shard));
-    }
-    commands
-}
-
-/// Creates the vaults that begin in a shard: those of the namespace with the same number.
-fn vaults_of(shard: u64, count: u64) -> Vec<SystemCommand> {
-    let (name, home) = (format!("home{shard}"), Some(ShardId(shard)));
-    // This also creates vault 0.
-    let mut commands = vec![SystemCommand::CreateNamespace(CreateNamespace { name, shard: home })];
-    for number in 0..count {
-        let (namespace, vault) = (NamespaceId(shard), Some(VaultId(number)));
-        if number > 0 {
-            let create = CreateVault { namespace, vault, retention: Retention::KEEP_ALL };
-            commands.push(SystemCommand::CreateVault(create));
-        }
-        let (vault, owner_epoch) = (VaultRef::new(shard, number), EPOCH);
-        commands.push(SystemCommand::ActivateVault(ActivateVault { vault, owner_epoch }));
-    }
-    commands
-}
+/// The namespace of the clients' vaults.
+pub(crate) const NAMESPACE: NamespaceId = NamespaceId(1);
+/// The ID of the simulated cluster.
+pub(crate) const CLUSTER: ClusterId = ClusterId([1; 16]);
+/// The domain of log origins and signer names.
+pub(crate) const DOMAIN: &str = "sim.example";
+/// Polls after which the planner's cooldown for splits has usually passed. Under faults it would rarely end.
+const SPLIT_COOLDOWN_POLLS: u64 = 90;
+/// Simulated time by which the setup must be complete.
+const SETUP_TIMEOUT_US: Micros = 240_000_000;
 
 impl World {
-    /// Sends the steps that are not done, one at a time per shard. True once all are.
+    /// Submits the commands of the next step. Returns true once all vaults are active.
     pub(crate) fn drive_setup(&mut self) -> bool {
-        let mut shards_requested = Vec::new();
-        for number in 0..self.setup.len() {
-            let step = &self.setup[number];
-            let shard = step.shard;
-            if step.is_done || shards_requested.contains(&shard) {
-                continue;
-            }
-            shards_requested.push(shard);
-            if step.is_requested {
-                continue;
-            }
-            let Some(place) = self.leader_place(shard) else { continue };
-            let command = step.command.clone();
-            let token = self.clients.token(place, Waiter::Setup { step: number });
-            let deadline_ms = self.nodes[place].clock.now(self.now).monotonic_ms + 1_000;
-            self.setup[number].is_requested = true;
-            self.give(place, Input::Propose { shard, token, command, deadline_ms });
+        let Some(commands) = self.setup_commands() else { return true };
+        commands.iter().for_each(|command| self.submit(command));
+        if self.now > SETUP_TIMEOUT_US {
+            self.fail("cluster starts", format!("{commands:?}, {:?}", self.metadata.vaults));
         }
-        self.setup.iter().all(|step| step.is_done)
+        false
+    }
+
+    /// The commands of the next step, which may only wait; `None` if the setup is complete.
+    fn setup_commands(&self) -> Option<Vec<SystemCommand>> {
+        let metadata = &self.metadata;
+        let replication_factor = self.swarm.replication_factor as u8;
+        let is_joining = |node: &Node| !node.is_registered() && !node.is_absent;
+        if metadata.nodes.is_empty() || self.nodes.iter().any(is_joining) {
+            return Some(Vec::new());
+        }
+        if metadata.shards.len() == 1 {
+            let count = self.swarm.data_shards as u32;
+            return Some(vec![SystemCommand::CreateShards(CreateShards {
+                count,
+                replication_factor,
+            })]);
+        }
+        if metadata.vaults.is_empty() {
+            let create = CreateNamespaceAs { id: NAMESPACE, name: "clients".to_owned() };
+            return Some(vec![SystemCommand::CreateNamespaceAs(create)]);
+        }
+        let create = |vault: &VaultRef| {
+            let (vault, retention) = (Some(vault.vault), Retention::KEEP_ALL);
+            SystemCommand::CreateVault(CreateVault { namespace: NAMESPACE, vault, retention })
+        };
+        let missing = self.clients.vaults.iter().filter(|one| !metadata.vaults.contains_key(one));
+        let commands: Vec<SystemCommand> = missing.map(create).collect();
+        let is_pending = metadata.vaults.values().any(|one| one.state != VaultState::Active);
+        let is_early = self.swarm.may_split() && self.polls < SPLIT_COOLDOWN_POLLS;
+        (is_pending || is_early || !commands.is_empty()).then_some(commands)
+    }
+
+    /// The command that the bootstrap controller proposes. It asks for no data shards, so that they can be spread over the nodes that join.
+    pub(crate) fn bootstrap_command(&self) -> BootstrapCluster {
+        let initial_members = &self.nodes[..self.swarm.initial_members];
+        BootstrapCluster {
+            cluster: CLUSTER,
+            bootstrapped_at_ns: BOOTSTRAPPED_AT_NS,
+            feature_level: FEATURE_LEVEL.into(),
+            replication_factor: self.swarm.replication_factor as u8,
+            data_shards: 0,
+            threshold: Threshold::Majority,
+            domain: DOMAIN.to_owned(),
+            initial_members: initial_members.iter().map(Node::registration).collect(),
+        }
     }
 }

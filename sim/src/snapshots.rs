@@ -19,14 +19,16 @@ use ledger_shard_core::rows::{
 };
 use ledger_shard_core::snapshot::{SnapshotFile, SnapshotId, SnapshotManifest};
 use ledger_shard_core::view::{Family, RowWrite, StateView};
-use ledger_types::{ClusterId, OwnerEpoch, ReplicaId, ShardId, VaultRef};
+use ledger_types::{OwnerEpoch, ReplicaId, ShardId, VaultRef};
 
 use crate::boot::{self, delete, put};
 use crate::disk::Disk;
 use crate::installation::{Installation, Kind, Marker, Plan};
 use crate::node::Node;
 use crate::recompute;
-use crate::world::{Sabotage, Work, World};
+use crate::sabotage::Sabotage;
+use crate::setup::CLUSTER;
+use crate::world::{Work, World};
 
 /// Prefix of the keys of installation markers.
 pub(crate) const MARKER_PREFIX: &[u8] = b"install/";
@@ -150,6 +152,7 @@ impl World {
             return self.work_after(place, wait_us, Work::Fetch { shard, number });
         };
         fetching.steps_left -= 1;
+        process.placement.snapshot_steps += 1;
         if fetching.steps_left == 0 {
             // A failed transfer returns bytes that do not match the manifest, which is how it is detected.
             let verified = cut.matches(&fetching.manifest, fails).then_some(cut);
@@ -450,7 +453,7 @@ fn cut_rows(
         SnapshotFile { family: *family, rows: count, bytes: bytes.len() as u64, digest }
     };
     let files = rows.iter().map(file).collect();
-    let (cluster, sender) = (ClusterId([1; 16]), wanted.from);
+    let (cluster, sender) = (CLUSTER, wanted.from);
     Some(SnapshotCopy {
         manifest: SnapshotManifest { id, cluster, shard, sender, row, files },
         rows,

@@ -16,12 +16,13 @@ use ledger_shard_core::rows::{
     raft_entry_index, raft_entry_key, raft_entry_range, raft_hard_state_key, raft_local_key,
 };
 use ledger_shard_core::view::{Family, RowWrite, StateView};
-use ledger_types::ReplicaId;
+use ledger_types::{ReplicaId, VaultRef};
 
 use crate::boot::{delete, put, stored_promise};
 use crate::disk::{CORRUPTION, Disk};
 use crate::node::{ApplyJob, LogJob, PendingSync};
-use crate::world::{Sabotage, Work, World};
+use crate::sabotage::Sabotage;
+use crate::world::{Work, World};
 
 impl World {
     /// Starts the disk's next work if it is idle.
@@ -163,7 +164,7 @@ impl World {
             }
             match exclusive {
                 Some(ApplyJob::Install(wanted)) => self.begin_install(place, *wanted),
-                Some(ApplyJob::Destroy(ended)) => self.begin_destruction(place, ended),
+                Some(ApplyJob::Destroy(ended)) => self.replica_stopped(place, ended),
                 _ => {}
             }
         }
@@ -191,6 +192,7 @@ impl World {
             if let Err((invariant, detail)) = outcome {
                 self.fail(invariant, format!("node {place}: {detail}"));
             }
+            self.record_metadata(block, &rows);
         }
         let outcome = self.vault_moves.written(&rows);
         self.require(outcome);
@@ -210,6 +212,9 @@ impl World {
         }
         self.counts.blocks += blocks.len() as u64;
         self.compare_checkpoints(place, &checkpoints);
+        if blocks.iter().any(|block| block.vault == VaultRef::SYSTEM) {
+            self.metadata_applied(place);
+        }
         self.reply(place, replies, waiting);
         Ok(())
     }

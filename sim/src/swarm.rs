@@ -3,6 +3,8 @@
 //! This is swarm testing (Groce et al., 2012): many seeds with a few fault types each find more bugs than one mix with
 //! all of them.
 
+use std::time::Duration;
+
 use clap::ValueEnum as _;
 use ledger_shard_core::CoreConfig;
 use ledger_shard_core::apply::ApplyConfig;
@@ -11,16 +13,29 @@ use ledger_types::ShardId;
 
 use crate::chance::{Chance, Purpose};
 use crate::faults::Fault;
+use crate::world::Options;
 
 /// Number of faults whose weights are drawn before all later parameters.
 const FIRST_FAULTS: usize = 16;
+/// Number of faults whose weights are drawn before those of the operator scenarios.
+const FAULTS_BEFORE_OPERATIONS: usize = Fault::ScaleUp as usize;
+
+/// The highest probability per poll, per million, that an operator requests a vault move.
+pub(crate) const MOVE_REQUESTS_MAX: u64 = 300_000;
 
 /// Randomized parameters of a run (swarm testing), generated from the seed before it starts.
 #[derive(Clone, Debug)]
 pub(crate) struct Swarm {
+    /// Number of node slots.
     pub(crate) nodes: usize,
-    /// Slots of each shard's initial replicas.
-    pub(crate) shards: Vec<Vec<usize>>,
+    /// The first slots bootstrap the cluster; the others join it.
+    pub(crate) initial_members: usize,
+    /// The last slots stay empty until the cluster is scaled up.
+    pub(crate) spare_nodes: usize,
+    /// Number of data shards at the start.
+    pub(crate) data_shards: usize,
+    /// The replication factor at the start.
+    pub(crate) replication_factor: usize,
     pub(crate) vaults_per_shard: u64,
     pub(crate) clients: usize,
     pub(crate) keys: u64,
@@ -60,6 +75,18 @@ pub(crate) struct Swarm {
     pub(crate) lulls: u64,
     /// Leaders hold their leases all the time, as under a steady read load.
     pub(crate) keeps_leases: bool,
+    /// Vaults move between shards, and hot shards are split.
+    pub(crate) moves_vaults: bool,
+    /// Probability per poll, per million, that an operator requests a vault move.
+    pub(crate) move_requests: u64,
+    /// Leaders report a high write rate for some vaults.
+    pub(crate) has_hot_vaults: bool,
+    /// Number of polls between two reports of a node to the planner.
+    pub(crate) polls_per_report: u64,
+    /// The planner's timeout for an unresponsive node, on its accelerated clock.
+    pub(crate) node_lost_after: Duration,
+    /// Probability per poll, per million, that a node's metadata cache is not updated.
+    pub(crate) stale_caches: u64,
 }
 
 /// Timing and reliability of the network.
@@ -80,13 +107,17 @@ impl Swarm {
         let mut chance = Chance::new(seed, Purpose::Mix);
         let chance = &mut chance;
         let nodes = chance.pick(&[3, 5, 5, 7]);
-        let shards = (0..chance.within(2, 4)).map(|_| places(chance, nodes)).collect();
+        let sizes: Vec<usize> = (0..chance.within(2, 4)).map(|_| size(chance, nodes)).collect();
         let weight = |chance: &mut Chance, fault: &Fault| (*fault, chance.pick(&[0, 0, 1, 2, 6]));
-        let (first, later) = Fault::value_variants().split_at(FIRST_FAULTS);
+        let (first, later) =
+            Fault::value_variants()[..FAULTS_BEFORE_OPERATIONS].split_at(FIRST_FAULTS);
         let weights = first.iter().map(|fault| weight(chance, fault)).collect();
         let mut swarm = Swarm {
             nodes,
-            shards,
+            initial_members: sizes[0],
+            spare_nodes: 0,
+            data_shards: sizes.len() - 1,
+            replication_factor: sizes[1],
             vaults_per_shard: chance.within(1, 2),
             clients: chance.within(3, 8) as usize,
             keys: chance.pick(&[2, 5, 20, 200]),
@@ -110,11 +141,17 @@ impl Swarm {
             sleeps: false,
             lulls: 0,
             keeps_leases: false,
+            moves_vaults: false,
+            move_requests: 0,
+            has_hot_vaults: false,
+            polls_per_report: 1,
+            node_lost_after: Duration::ZERO,
+            stale_caches: 0,
         };
         // Drawn last, so that saved seeds and replays do not change.
         swarm.apply.history_blocks = [None, None, Some(0), Some(8), Some(100)][chance.place(5)];
-        swarm.ends_vaults = chance.hits(250_000);
-        swarm.purge_after_us = chance.pick(&[0, 5_000_000, 30_000_000]);
+        swarm.ends_vaults = chance.hits(400_000);
+        swarm.purge_after_us = chance.pick(&[0, 2_000_000, 30_000_000]);
         swarm.writes_expire = chance.hits(500_000);
         // Jumps of ten minutes, three hours or ten years; idempotency keys are kept for an hour.
         swarm.wall_jump_ms = chance.pick(&[600_000, 10_800_000, 315_360_000_000]);
@@ -132,6 +169,42 @@ impl Swarm {
         swarm
     }
 
+    /// Draws the operator scenarios and the settings of the control plane.
+    pub(crate) fn draw_operations(&mut self, options: &Options) {
+        let chance = &mut Chance::new(options.seed, Purpose::Operations);
+        self.polls_per_report = chance.pick(&[1, 1, 2, 5]);
+        self.node_lost_after = Duration::from_secs(chance.pick(&[60, 300]));
+        self.stale_caches = chance.pick(&[0, 300_000, 800_000]);
+        self.has_hot_vaults = chance.hits(200_000);
+        let (moves_vaults, requests) =
+            (chance.hits(250_000), chance.pick(&[0, 30_000, MOVE_REQUESTS_MAX]));
+        if options.moves_vaults {
+            self.move_vaults(MOVE_REQUESTS_MAX);
+        } else if moves_vaults {
+            self.move_vaults(requests);
+        }
+        if chance.hits(700_000) {
+            let operations = &Fault::value_variants()[FAULTS_BEFORE_OPERATIONS..];
+            self.weights.extend(operations.iter().map(|&one| (one, chance.pick(&[0, 1, 2, 4]))));
+            let needed = self.initial_members.max(self.replication_factor);
+            self.spare_nodes = chance.place(self.nodes - needed + 1);
+        }
+        if let Some(sabotage) = options.sabotage {
+            sabotage.adjust(self);
+        }
+    }
+
+    /// Lets the planner split a hot shard, and operators request vault moves with this probability per poll.
+    pub(crate) fn move_vaults(&mut self, requests_ppm: u64) {
+        (self.moves_vaults, self.has_hot_vaults, self.move_requests) = (true, true, requests_ppm);
+        (self.data_shards, self.vaults_per_shard) = (self.data_shards.max(2), 2);
+    }
+
+    /// True if the planner may split a shard. Frequent vault moves keep restarting its cooldown.
+    pub(crate) fn may_split(&self) -> bool {
+        self.moves_vaults && self.move_requests < MOVE_REQUESTS_MAX
+    }
+
     /// Makes leases matter: leaders always hold one, and raft's election timeout is shorter than that.
     pub(crate) fn stress_leases(&mut self) {
         (self.core.lease_ms, self.keeps_leases) = (LEASE_MS, true);
@@ -145,16 +218,9 @@ impl Swarm {
     }
 }
 
-/// Selects three random node slots, or all slots.
-fn places(chance: &mut Chance, nodes: usize) -> Vec<usize> {
-    let mut places: Vec<usize> = (0..nodes).collect();
-    if nodes == 3 || chance.hits(250_000) {
-        return places;
-    }
-    while places.len() > 3 {
-        places.remove(chance.place(places.len()));
-    }
-    places
+/// The number of replicas of a shard: three, or one per node slot.
+fn size(chance: &mut Chance, nodes: usize) -> usize {
+    if nodes == 3 || chance.hits(250_000) { nodes } else { 3 }
 }
 
 fn core_config(chance: &mut Chance) -> CoreConfig {

@@ -7,13 +7,16 @@ mod tracked_request;
 
 use std::collections::BTreeMap;
 
-use ledger_meta::commands::{CreateNamespace, FIRST_OWNER_EPOCH, SystemCommand};
+use ledger_meta::commands::{
+    CreateNamespace, DeleteVault, FIRST_OWNER_EPOCH, SystemCommand, SystemResult,
+};
+use ledger_meta::controllers::system_entry;
+use ledger_proof::system_entity::{VaultEntity, VaultState};
 use ledger_proof::{Checkpoint, NodeKey, Origin, SignedNote};
 use ledger_shard_core::apply::CommandResult;
 use ledger_shard_core::command::CommandKind;
 use ledger_shard_core::command::purge_vault::PurgeVault;
 use ledger_shard_core::command::record_checkpoint::RecordCheckpoint;
-use ledger_shard_core::command::seal_vault::SealVault;
 use ledger_shard_core::command::{WriteCommand, WriteResult};
 use ledger_shard_core::effects::{Input, ReadResponse, Rejection, Token};
 use ledger_shard_core::entry::Command;
@@ -26,8 +29,10 @@ use crate::actions::{Request, RequestKind};
 use crate::chance::{Chance, Purpose};
 use crate::clock::{Micros, world_ns};
 use crate::disk::CORRUPTION;
+use crate::sabotage::Sabotage;
+use crate::setup::{DOMAIN, NAMESPACE};
 use crate::swarm::Swarm;
-use crate::world::{Event, Phase, Sabotage, World};
+use crate::world::{Event, Phase, World};
 
 /// Timeout of one attempt.
 const ATTEMPT_TIMEOUT_US: Micros = 2_000_000;
@@ -76,10 +81,9 @@ pub(crate) enum Waiter {
         request: usize,
         attempt: u32,
     },
-    Setup {
-        step: usize,
-    },
-    /// No recipient: a lease renewal, or a step of a vault move, which polls the replicas instead.
+    /// A request of the control plane.
+    Control(u64),
+    /// No recipient: a lease renewal, or a command whose sender polls the metadata instead.
     Nobody,
 }
 
@@ -87,7 +91,9 @@ pub(crate) struct Clients {
     chance: Chance,
     clients: Vec<Client>,
     pub(crate) requests: Vec<TrackedRequest>,
-    pub(crate) vaults: Vec<(ShardId, VaultRef)>,
+    pub(crate) vaults: Vec<VaultRef>,
+    /// The vaults for which leaders report a high write rate.
+    pub(crate) hot_vaults: Vec<VaultRef>,
     tokens: BTreeMap<Token, (usize, Waiter)>,
     tokens_made: u64,
     attempts_made: u64,
@@ -105,16 +111,13 @@ impl Clients {
             busy: None,
             sequences: BTreeMap::new(),
         });
-        let shards = 1..swarm.shards.len() as u64;
-        let vaults = shards.flat_map(|shard| {
-            (0..swarm.vaults_per_shard)
-                .map(move |vault| (ShardId(shard), VaultRef::new(shard, vault)))
-        });
+        let vaults = 1..=swarm.data_shards as u64 * swarm.vaults_per_shard;
         Clients {
             chance: Chance::new(seed, Purpose::Clients),
             clients: clients.collect(),
             requests: Vec::new(),
-            vaults: vaults.collect(),
+            vaults: vaults.map(|vault| VaultRef::new(NAMESPACE.0, vault)).collect(),
+            hot_vaults: Vec::new(),
             tokens: BTreeMap::new(),
             tokens_made: 0,
             attempts_made: 0,
@@ -130,9 +133,8 @@ impl Clients {
     }
 
     /// Removes the tokens of a crashed process; none of them will get a response.
-    pub(crate) fn forget_node(&mut self, place: usize) -> Vec<Waiter> {
-        let gone = self.tokens.extract_if(.., |_, (at, _)| *at == place);
-        gone.map(|(_, (_, waiter))| waiter).collect()
+    pub(crate) fn forget_node(&mut self, place: usize) {
+        self.tokens.retain(|_, (at, _)| *at != place);
     }
 
     /// True if no client waits for anything.
@@ -162,6 +164,13 @@ impl Clients {
         clients.filter(|(_, client)| client.busy.is_none()).map(|(number, _)| number).collect()
     }
 
+    /// Removes a token of the control plane, and returns its request; `None` for any other token.
+    fn take_control(&mut self, token: Token) -> Option<u64> {
+        let &(_, Waiter::Control(call)) = self.tokens.get(&token)? else { return None };
+        self.tokens.remove(&token);
+        Some(call)
+    }
+
     fn take(&mut self, token: Token) -> Option<Waiter> {
         self.tokens.remove(&token).map(|(_, waiter)| waiter)
     }
@@ -181,8 +190,8 @@ impl World {
 
     /// Starts a request as this client.
     pub(crate) fn begin_as(&mut self, number: usize, mut request: Request) {
-        let (shard, vault) = match request.kind {
-            RequestKind::Namespace => (ShardId::SYSTEM, VaultRef::SYSTEM),
+        let vault = match request.kind {
+            RequestKind::Namespace => VaultRef::SYSTEM,
             _ => self.clients.vaults[request.vault as usize % self.clients.vaults.len()],
         };
         let id = self.clients.requests.len();
@@ -203,7 +212,7 @@ impl World {
         self.clients.clients[number].busy = Some(id);
         self.clients.requests.push(TrackedRequest {
             client: number,
-            shard,
+            shard: ShardId::SYSTEM,
             owner_epoch: EPOCH,
             vault,
             dedup,
@@ -228,7 +237,7 @@ impl World {
     /// The next step of deleting a vault: purge if it is known to be deleted. The first vault is never deleted, and
     /// gets purge requests that must be rejected.
     fn ending(&mut self, vault: VaultRef) -> DeletionStep {
-        let is_first = self.clients.vaults.first().is_some_and(|(_, first)| *first == vault);
+        let is_first = self.clients.vaults.first() == Some(&vault);
         let ending = match is_first || self.checker.is_ended(vault) {
             true => DeletionStep::Purge,
             false => DeletionStep::Delete,
@@ -307,8 +316,10 @@ impl World {
 
     /// Sends the request to its current node.
     fn attempt(&mut self, id: usize) {
-        let vault = self.clients.requests[id].vault;
-        let (shard, owner_epoch) = self.vault_moves.cached_owner(vault);
+        let TrackedRequest { vault, ending, .. } = self.clients.requests[id];
+        let is_for_system = ending == Some(DeletionStep::Delete);
+        let (shard, owner_epoch) =
+            self.vault_moves.cached_owner(if is_for_system { VaultRef::SYSTEM } else { vault });
         let requested = &mut self.clients.requests[id];
         requested.attempt += 1;
         (requested.shard, requested.owner_epoch) = (shard, owner_epoch);
@@ -347,12 +358,14 @@ impl World {
             (RequestKind::Checkpoint, _) => {
                 (CommandKind::RecordCheckpoint, self.encode_checkpoint(place, id)?)
             }
-            (_, Some(DeletionStep::Delete)) => (CommandKind::SealVault, SealVault.encode()),
+            (_, Some(DeletionStep::Delete)) => {
+                let delete = DeleteVault { vault: requested.vault };
+                return Some(system_entry(&SystemCommand::DeleteVault(delete)));
+            }
             (_, Some(DeletionStep::Purge)) => (CommandKind::PurgeVault, PurgeVault.encode()),
             (RequestKind::Namespace, _) => {
                 let command = CreateNamespace { name: format!("namespace{id}"), shard: None };
-                let body = SystemCommand::CreateNamespace(command).encode();
-                (CommandKind::System, body.expect("a plain name"))
+                return Some(system_entry(&SystemCommand::CreateNamespace(command)));
             }
             _ => {
                 let write = WriteCommand {
@@ -375,7 +388,7 @@ impl World {
         let disk = &self.nodes[place].disk;
         let row = query::stored_row(disk, vault);
         let is_purged = row.as_ref().is_ok_and(|row| row.status == VaultStatus::Purged);
-        let tip = row.map_or(0, |row| row.log_size);
+        let (tip, log_epoch) = row.map_or((0, 0), |row| (row.log_size, row.log_epoch));
         let size =
             if requests_beyond(id) { UNREACHABLE_LOG_SIZE } else { 1 + id as u64 % tip.max(1) };
         // A purged vault has no log to sign; any checkpoint of it must be rejected.
@@ -383,7 +396,7 @@ impl World {
             true => Digest::ZERO,
             false => query::log_root(disk, vault, size).ok()?,
         };
-        let origin = Origin { domain: "sim.example".to_owned(), vault, log_epoch: 0 };
+        let origin = Origin { domain: DOMAIN.to_owned(), vault, log_epoch };
         let checkpoint = Checkpoint { origin, size, root };
         let line = NodeKey::from_seed(&[place as u8 + 1; 32]).cosign(&checkpoint, "node", 1);
         let note = SignedNote::new(&checkpoint, vec![line]).encode();
@@ -454,11 +467,7 @@ impl World {
                 let requested = &self.clients.requests[request];
                 (requested.state == State::Open && requested.attempt == attempt).then_some(request)
             }
-            Some(Waiter::Setup { step }) => {
-                self.setup[step].is_requested = false;
-                None
-            }
-            Some(Waiter::Nobody) => None,
+            Some(Waiter::Nobody | Waiter::Control(_)) => None,
             None => {
                 self.fail("correct responses", format!("{token:?} got two responses"));
                 None
@@ -468,6 +477,9 @@ impl World {
 
     /// Handles a request that the core rejected.
     pub(crate) fn rejected(&mut self, token: Token, rejection: Rejection) {
+        if let Some(call) = self.clients.take_control(token) {
+            return self.core_responded(call, Err(rejection));
+        }
         let Some(id) = self.waiting(token) else { return };
         let mut hint = None;
         match rejection {
@@ -486,29 +498,31 @@ impl World {
 
     /// A command was applied with this result.
     pub(crate) fn applied(&mut self, place: usize, token: Token, result: CommandResult) {
-        if let Some(&(_, Waiter::Setup { step })) = self.clients.tokens.get(&token) {
-            self.clients.take(token);
-            self.setup[step].is_done = true;
-            return;
+        if let Some(call) = self.clients.take_control(token) {
+            return self.core_responded(call, Ok(Some(result)));
         }
         let Some(id) = self.waiting(token) else { return };
-        let is_elsewhere =
-            matches!(result, CommandResult::WrongShard { .. } | CommandResult::UnknownVault);
-        if self.vault_moves.is_on() && is_elsewhere {
-            return self.again(id, None);
+        let is_unavailable = matches!(
+            result,
+            CommandResult::WrongShard { .. }
+                | CommandResult::UnknownVault
+                | CommandResult::VaultRestoring
+        );
+        if is_unavailable && self.may_be_unavailable() {
+            return self.await_vault(id);
         }
         self.counts.checked += 1;
         let requested = &self.clients.requests[id];
         let outcome = self.checker.replied(requested, id, &result);
         self.require(outcome);
         self.report(|| format!("request {id} got a response from node {place}: {result:?}"));
-        let ending = self.clients.requests[id].ending;
         if let CommandResult::Write(WriteResult::Committed(_)) = &result {
             let operations = self.clients.requests[id].operations.iter();
             let is_expiry = |one: &&Operation| matches!(one, Operation::ExpireEntity { .. });
             self.counts.expired += operations.filter(is_expiry).count() as u64;
         }
         let state = match result {
+            CommandResult::System(SystemResult::Rejected(_)) => State::Rejected,
             // The checker has verified that a duplicate was the same request.
             CommandResult::Write(
                 WriteResult::Committed(_) | WriteResult::SequenceDuplicate { .. },
@@ -516,9 +530,6 @@ impl World {
             | CommandResult::System(_)
             | CommandResult::CheckpointRecorded
             | CommandResult::VaultPurged => State::Acknowledged,
-            CommandResult::VaultDeleted if ending == Some(DeletionStep::Delete) => {
-                State::Acknowledged
-            }
             _ => State::Rejected,
         };
         let requested = &mut self.clients.requests[id];
@@ -530,6 +541,57 @@ impl World {
         self.end_request(id, state);
     }
 
+    /// True if a vault may be missing from the shard that a client expects, or be closed.
+    fn may_be_unavailable(&self) -> bool {
+        self.swarm.moves_vaults || self.counts.quorums_lost > 0
+    }
+
+    /// Retries a request to an unavailable vault, unless the vault was deleted and then lost in a quorum recovery.
+    fn await_vault(&mut self, id: usize) {
+        let vault = self.clients.requests[id].vault;
+        let is_deleted = self.metadata.vaults[&vault].state == VaultState::Deleted;
+        match is_deleted && self.checker.tip(vault).is_none() {
+            true => self.end_request(id, State::Unknown),
+            false => self.again(id, None),
+        }
+    }
+
+    /// Forgets the outcome of every request to a vault that is not among its blocks up to `height`, because a quorum
+    /// recovery may lose or change it.
+    pub(crate) fn abandon_requests(&mut self, vault: VaultRef, height: Option<u64>) {
+        for id in 0..self.clients.requests.len() {
+            let requested = &mut self.clients.requests[id];
+            if requested.vault != vault {
+                continue;
+            }
+            requested.placed = requested.placed.filter(|(at, _)| Some(*at) <= height);
+            match requested.state {
+                State::Open => self.end_request(id, State::Unknown),
+                _ if requested.placed.is_none() => requested.state = State::Unknown,
+                _ => {}
+            }
+        }
+    }
+
+    /// Makes clients continue from the sequence numbers that have survived a quorum recovery in slot `place`.
+    pub(crate) fn reload_sequences(&mut self, place: usize, vault: VaultRef) {
+        for (number, client) in self.clients.clients.iter_mut().enumerate() {
+            let last =
+                query::client_sequence(&self.nodes[place].disk, vault, &format!("client{number}"));
+            client.sequences.insert(vault, last.unwrap_or(0));
+        }
+    }
+
+    /// Makes the vaults of the shard with the most of them hot, in seeds with a skewed load.
+    pub(crate) fn choose_hot_vaults(&mut self) {
+        let vaults = &self.metadata.vaults;
+        let beside = |of: &VaultEntity| -> Vec<VaultRef> {
+            vaults.values().filter(|one| one.shard == of.shard).map(|one| one.vault).collect()
+        };
+        let most = vaults.values().map(beside).max_by_key(Vec::len);
+        self.clients.hot_vaults = most.filter(|_| self.swarm.has_hot_vaults).unwrap_or_default();
+    }
+
     /// Handles the core's response to a read.
     pub(crate) fn read_completed(&mut self, place: usize, reply: ReadResponse) {
         match reply.result {
@@ -537,7 +599,9 @@ impl World {
                 self.rejected(reply.token, Rejection::NotLeader(None));
             }
             Ok(_) => {
-                if let Some(id) = self.waiting(reply.token) {
+                if let Some(call) = self.clients.take_control(reply.token) {
+                    self.core_responded(call, Ok(None));
+                } else if let Some(id) = self.waiting(reply.token) {
                     self.read_here(place, id);
                 }
             }
@@ -554,11 +618,14 @@ impl World {
         let disk = &self.nodes[place].disk;
         let is_owned = |row: VaultRow| {
             !row.is_released
+                && row.status != VaultStatus::Recovering
                 && (row.owner, row.owner_epoch) == (requested.shard, requested.owner_epoch)
         };
-        if self.vault_moves.is_on() && !query::stored_row(disk, requested.vault).is_ok_and(is_owned)
-        {
-            return self.again(id, None);
+        let row = query::stored_row(disk, requested.vault);
+        let is_elsewhere =
+            row.map_or_else(|error| !matches!(error, QueryError::Fault(_)), |row| !is_owned(row));
+        if is_elsewhere && self.may_be_unavailable() {
+            return self.await_vault(id);
         }
         match query::entity(disk, requested.vault, &requested.key, None, 0) {
             Ok((height, entity)) => {

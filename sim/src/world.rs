@@ -3,52 +3,53 @@
 //! The order of events depends only on the seed and the action list. Nothing here may read a real clock, or anything
 //! else that could differ between runs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
-use clap::ValueEnum;
+use ledger_meta::commands::BootstrapCluster;
 use ledger_shard_core::effects::{CreateSnapshot, Input, RaftMessage, StoppedReplica};
-use ledger_types::{NodeId, ShardId};
+use ledger_types::{NodeId, ReplicaId, ShardId};
 
 use crate::actions::{Act, Action, Author};
 use crate::chance::{Chance, Purpose};
 use crate::clock::Micros;
-use crate::destruction::RemovedReplicas;
+use crate::control::{Calls, Message};
 use crate::faults::Repair;
 use crate::fingerprint::{self, Fingerprint};
 use crate::hostile::MessageForger;
 use crate::invariants::Checker;
-use crate::members::ShardPlan;
+use crate::metadata::Metadata;
 use crate::network::Network;
 use crate::node::Node;
+use crate::operator::Operator;
 use crate::quiescence::{self, StaleReplicas};
 use crate::report::{Counts, Violation};
-use crate::resize::Resize;
-use crate::setup::{self, Step};
+use crate::sabotage::Sabotage;
 use crate::swarm::Swarm;
 use crate::vault_move::VaultMoves;
 use crate::workload::{Clients, DueAttempt};
 
 /// Messages and requests queued for a paused node; further ones are lost.
 const INBOX_MAX: usize = 4096;
-/// Interval between steps of membership changes, and between expensive invariant checks.
+/// Interval between steps of an idle control plane, and between expensive invariant checks.
 pub(crate) const POLL_US: Micros = 100_000;
-/// Number of trace lines that are kept.
-const TRACE_LINES_MAX: usize = 400;
+/// A trace omits a line that is among this many previous ones, so that retries do not flood it.
+const TRACE_WINDOW: usize = 16;
 
 /// Options of a run.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Source of all randomness.
     pub seed: u64,
-    /// Events before all faults are repaired.
+    /// Events from the end of the setup until all faults are repaired.
     pub events: u64,
     /// A deliberate bug.
     pub sabotage: Option<Sabotage>,
     /// Check only client responses and applied state, not messages and disks.
     pub is_blind: bool,
-    /// Keep the last events as text.
+    /// Keep the events as text.
     pub keeps_trace: bool,
-    /// Vaults move between shards.
+    /// Vaults move between shards all the time. Otherwise the seed decides whether and how often they do.
     pub moves_vaults: bool,
     /// The seed decides whether idle shards quiesce. False in replays that were recorded without quiescence.
     pub may_quiesce: bool,
@@ -70,51 +71,6 @@ impl Options {
     }
 }
 
-/// A deliberate bug in the simulated host, to show that the invariants find it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-pub enum Sabotage {
-    /// The host reports rows as durable before the sync.
-    EarlyAcknowledgement,
-    /// Pings cross partitions, so an unreachable node wakes no quiesced replica.
-    NoWakeOnSilence,
-    /// The boot counter stays the same, so the restart of a node wakes no quiesced replica.
-    NoWakeOnRestart,
-    /// The host loses terms and votes in a crash, except what the log shows.
-    LostHardState,
-    /// The host serves reads from its own rows without consulting the core.
-    StaleRead,
-    /// The host creates snapshots in which an entity has a wrong value, with matching digests.
-    WrongSnapshotRow,
-    /// A vault gets its next owner when one node has confirmed the release. Only in runs in which vaults move.
-    EarlyDecision,
-    /// Replicas have no vote embargo, only raft's own, which counts ticks.
-    NoVoteEmbargo,
-    /// Leases last far longer than the vote embargo.
-    LeaseTooLong,
-    /// A lease read does not wait for the commit index.
-    LeaseIgnoresCommit,
-    /// A lease is checked against the time of the last step, which stands still while the node is paused.
-    LeaseClockStops,
-    /// A lease stays until it expires, even after a leadership transfer or a change of role.
-    LeaseNotWithdrawn,
-}
-
-impl Sabotage {
-    /// True if the injected bug violates a safety rule of leader leases.
-    pub fn breaks_leases(self) -> bool {
-        use Sabotage::*;
-        matches!(
-            self,
-            NoVoteEmbargo | LeaseTooLong | LeaseIgnoresCommit | LeaseClockStops | LeaseNotWithdrawn
-        )
-    }
-
-    /// Name of the injected bug on the command line.
-    pub fn name(self) -> String {
-        self.to_possible_value().expect("none is hidden").get_name().to_owned()
-    }
-}
-
 /// Where actions come from.
 pub(crate) enum Source {
     /// Generated from the seed.
@@ -130,6 +86,7 @@ pub(crate) enum Event {
     Unreachable { place: usize, node: NodeId },
     Client(DueAttempt),
     Repair { epoch: u64, repair: Repair },
+    Control(Box<Message>),
     Poll,
     Act(Action),
 }
@@ -144,13 +101,14 @@ pub(crate) enum Work {
     CreateSnapshot(CreateSnapshot),
     Fetch { shard: ShardId, number: u64 },
     Install { shard: ShardId, step: u8 },
+    Control,
     Destroy { ended: StoppedReplica, is_marked: bool },
 }
 
 /// Phase of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Phase {
-    /// Vaults are being created, without faults.
+    /// The cluster forms and vaults are created, without faults.
     Setup,
     /// Requests and faults.
     Faults,
@@ -169,17 +127,25 @@ pub(crate) struct World {
     queue: BTreeMap<(Micros, u64), Event>,
     scheduled: u64,
     pub(crate) events: u64,
+    /// Events before the first action, which do not count towards [`Options::events`].
+    setup_events: u64,
+    pub(crate) polls: u64,
     pub(crate) nodes: Vec<Node>,
     pub(crate) places: BTreeMap<NodeId, usize>,
-    pub(crate) plans: Vec<ShardPlan>,
-    pub(crate) resizes: BTreeMap<ShardId, Resize>,
-    pub(crate) removed: RemovedReplicas,
+    /// The newest version of the metadata, and all versions by height.
+    pub(crate) metadata: Rc<Metadata>,
+    pub(crate) metadata_versions: Vec<Rc<Metadata>>,
+    /// Every replica that ever had a tombstone.
+    pub(crate) tombstoned: BTreeSet<ReplicaId>,
+    /// The first command of `_system`; `None` until the initial members exist.
+    pub(crate) bootstrap: Option<BootstrapCluster>,
+    pub(crate) operator: Operator,
     pub(crate) stale_replicas: StaleReplicas,
     pub(crate) network: Network,
     pub(crate) hostile: MessageForger,
     pub(crate) disks: Chance,
     pub(crate) clients: Clients,
-    pub(crate) setup: Vec<Step>,
+    pub(crate) control: Calls,
     pub(crate) vault_moves: VaultMoves,
     pub(crate) checker: Checker,
     /// The highest index of each shard that any replica has applied.
@@ -188,8 +154,7 @@ pub(crate) struct World {
     source: Source,
     actions: Vec<Action>,
     pub(crate) heal_epoch: u64,
-    pub(crate) nodes_made: u64,
-    pub(crate) replica_ids_made: u64,
+    pub(crate) stores_made: u64,
     pub(crate) snapshots_made: u64,
     pub(crate) counts: Counts,
     pub(crate) print: Fingerprint,
@@ -208,9 +173,13 @@ impl World {
             Some(Sabotage::LeaseTooLong) => swarm.core.lease_ms *= 4,
             _ => {}
         }
-        let seed = options.seed;
         quiescence::draw(&options, &mut swarm);
-        let vault_moves = VaultMoves::new(seed, options.moves_vaults, &mut swarm);
+        swarm.draw_operations(&options);
+        World::with_swarm(options, swarm, given)
+    }
+
+    fn with_swarm(options: Options, swarm: Swarm, given: Option<Vec<Action>>) -> World {
+        let seed = options.seed;
         let source = match given {
             Some(mut list) => {
                 list.reverse();
@@ -225,24 +194,27 @@ impl World {
             events: 0,
             nodes: Vec::new(),
             places: BTreeMap::new(),
-            plans: Vec::new(),
-            resizes: BTreeMap::new(),
-            removed: RemovedReplicas::default(),
+            metadata: Rc::default(),
+            metadata_versions: vec![Rc::default()],
+            tombstoned: BTreeSet::new(),
+            operator: Operator::default(),
+            bootstrap: None,
+            polls: 0,
+            setup_events: 0,
             stale_replicas: StaleReplicas::new(),
             network: Network::new(seed, &swarm),
             hostile: MessageForger::new(seed),
             disks: Chance::new(seed, Purpose::Disks),
             clients: Clients::new(seed, &swarm),
-            setup: setup::steps(&swarm, options.moves_vaults),
-            vault_moves,
+            control: Calls::new(seed),
+            vault_moves: VaultMoves::new(seed),
             checker: Checker::new(options.is_blind),
             applied_max: BTreeMap::new(),
             phase: Phase::Setup,
             source,
             actions: Vec::new(),
             heal_epoch: 0,
-            nodes_made: 0,
-            replica_ids_made: 1_000,
+            stores_made: 0,
             snapshots_made: 0,
             counts: Counts::default(),
             print: Fingerprint::default(),
@@ -256,15 +228,27 @@ impl World {
         world
     }
 
-    /// A short run that ended healthy, for tests of the final checks.
+    /// A short run that ended healthy, for tests of the final checks. Shard 1 has three replicas.
     #[cfg(test)]
-    pub(crate) fn ended(seed: u64) -> World {
-        // Pauses between requests would leave vaults empty.
-        let options = Options { may_quiesce: false, ..Options::new(seed, 6_000) };
-        let mut world = World::new(options, None);
+    pub(crate) fn ended() -> World {
+        // Without pauses between requests and without operator scenarios, which would leave vaults empty.
+        let options = Options::new(1, 6_000);
+        let mut swarm = Swarm::draw(options.seed);
+        (swarm.apply.tree_flush_blocks, swarm.apply.history_blocks) = (4, None);
+        (swarm.ends_vaults, swarm.replication_factor, swarm.vaults_per_shard) = (false, 3, 1);
+        swarm.node_lost_after = std::time::Duration::from_secs(60);
+        let mut world = World::with_swarm(options, swarm, None);
         world.run();
-        assert_eq!(world.violation, None, "seed {seed}");
+        assert_eq!(world.violation, None);
         world
+    }
+
+    /// The vault of a shard that has the most blocks.
+    #[cfg(test)]
+    pub(crate) fn busiest_vault(&self, shard: ShardId) -> ledger_types::VaultRef {
+        let vaults = self.metadata.vaults.values().filter(|one| one.shard == shard);
+        let height = |vault: &_| self.checker.tip(*vault).map(|tip| tip.0);
+        vaults.map(|one| one.vault).max_by_key(height).expect("the shard has vaults")
     }
 
     /// Runs until all phases are done or an invariant is violated.
@@ -323,10 +307,10 @@ impl World {
         if !self.options.keeps_trace {
             return;
         }
-        if self.trace.len() == TRACE_LINES_MAX {
-            self.trace.drain(..TRACE_LINES_MAX / 2);
-        }
         let line = line();
+        if self.trace.iter().rev().take(TRACE_WINDOW).any(|earlier| earlier.ends_with(&line)) {
+            return;
+        }
         self.trace.push(format!("{:>10.3} ms  {line}", self.now as f64 / 1000.0));
     }
 
@@ -341,6 +325,7 @@ impl World {
                     self.repair(repair);
                 }
             }
+            Event::Control(call) => self.deliver_call(*call),
             Event::Poll => self.poll(),
             Event::Act(action) => self.act(action),
         }
@@ -367,6 +352,7 @@ impl World {
             Work::CreateSnapshot(wanted) => self.cut(place, &wanted),
             Work::Fetch { shard, number } => self.fetch_step(place, shard, number),
             Work::Install { shard, step } => self.install_step(place, shard, step),
+            Work::Control => self.control_due(place),
             Work::Destroy { ended, is_marked } => self.destroy_step(place, ended, is_marked),
         }
     }
@@ -386,13 +372,16 @@ impl World {
     /// Periodic work on the whole cluster.
     fn poll(&mut self) {
         self.after(POLL_US, Event::Poll);
+        self.polls += 1;
         self.drive_members();
-        self.drive_resizes();
+        self.fail_doomed_learners();
+        self.refresh_caches();
+        self.drive_placement();
+        self.drive_controllers();
+        self.drive_rolling_restart();
+        self.drive_disaster();
         self.drive_vault_moves();
-        self.drive_destructions();
-        self.delete_left_over();
         self.drive_scrubs();
-        self.name_members();
         self.guard_clocks();
         self.keep_leases();
         self.check_replicas();
@@ -403,6 +392,8 @@ impl World {
             Phase::Setup => {
                 if self.drive_setup() {
                     self.phase = Phase::Faults;
+                    self.setup_events = self.events;
+                    self.choose_hot_vaults();
                     if let Source::Drawn(_) = self.source {
                         let author = Author::new(self.options.seed, self.now);
                         self.source = Source::Drawn(Box::new(author));
@@ -417,7 +408,7 @@ impl World {
 
     fn next_action(&mut self) {
         let next = match &mut self.source {
-            Source::Drawn(_) if self.events >= self.options.events => {
+            Source::Drawn(_) if self.events - self.setup_events >= self.options.events => {
                 Some(Action { at_us: self.now + 1, act: Act::Heal })
             }
             Source::Drawn(author) => Some(author.next(&self.swarm)),

@@ -24,13 +24,20 @@ fn passing_seeds_exit_0_with_counts() {
 
 #[test]
 fn seeds_are_counted_from_the_first_one() {
-    for (arguments, expected) in
-        [(&["--seed", "7"][..], 1), (&["--seed", "7", "--seeds", "100"], 100)]
+    for (arguments, expected) in [(&["--seed", "7"][..], 1), (&["--seed", "7", "--seeds", "3"], 3)]
     {
         let output = sim(&[arguments, &["--events", "1"]].concat());
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         assert!(text.contains(&format!("\n{expected} seeds, ")), "{text}");
     }
+}
+
+#[test]
+fn keep_going_lists_every_failing_seed() {
+    let output = sim(&["--seeds", "2", "--sabotage", "early-acknowledgement", "--keep-going"]);
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert_eq!(output.status.code(), Some(1), "{text}");
+    assert!(text.contains("seed 1: ") && text.contains("seed 2: "), "{text}");
 }
 
 #[test]

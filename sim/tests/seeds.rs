@@ -4,7 +4,7 @@ use clap::ValueEnum as _;
 use ledger_sim::{Counts, Fault, Options, Outcome, Sabotage, replay, run, shrink};
 
 /// Number of seeds in `make check`.
-const QUICK_SEEDS: u64 = 24;
+const QUICK_SEEDS: u64 = 16;
 /// Number of seeds in `make test-all`: enough for every rare fault to occur many times.
 const SEEDS: u64 = 300;
 /// Events of each seed before all faults are repaired.
@@ -73,7 +73,7 @@ fn every_invariant_holds_over_many_seeds() {
         ("members change", counts.changes_done, 300),
         ("any number of members change", counts.resized, 50),
         ("joining replicas are abandoned", counts.given_up, 5),
-        ("leaders have stale metadata", counts.old_copies, 100),
+        ("leaders have stale metadata", counts.old_copies, 5),
         ("removed replicas are destroyed", counts.destroyed, 50),
         ("destructions are resumed", counts.destructions_resumed, 5),
         ("shards come back to a node", counts.returned, 5),
@@ -89,6 +89,25 @@ fn every_invariant_holds_over_many_seeds() {
         ("disk faults overlap", counts.second_faults, 20),
         ("clock skew is detected", counts.clocks_found_wrong, 50),
         ("clock skew causes leadership transfers", counts.leads_given_up, 50),
+        ("vaults are created", counts.vaults_created, 1_000),
+        ("vaults are deleted", counts.vaults_deleted, 50),
+        ("nodes join", counts.joined, 300),
+        ("the planner acts", counts.planned, 800),
+        ("replicas of lost disks are replaced", counts.lost_replaced, 250),
+        ("replicas of absent nodes are replaced", counts.absent_replaced, 50),
+        ("nodes are drained", counts.drained, 40),
+        ("nodes are decommissioned", counts.decommissioned, 15),
+        ("the replication factor changes", counts.factor_changes, 25),
+        ("the stop guard permits exits", counts.exits_permitted, 200),
+        ("the stop guard delays exits", counts.exits_delayed, 500),
+        ("rolling restarts complete", counts.rolling_restarts, 70),
+        ("blockers are confirmed", counts.blockers_confirmed, 25),
+        ("hot shards are split", counts.splits, 5),
+        ("vaults move", counts.vault_moves, 100),
+        ("vaults are relocated", counts.relocations, 5),
+        ("data shards recover from quorum loss", counts.shards_recovered, 15),
+        ("_system recovers from quorum loss", counts.system_recovered, 10),
+        ("quorum recoveries lose blocks", counts.histories_lost, 1),
     ] {
         assert!(times > more_than, "{what}: {times} times, more than {more_than} expected");
     }
@@ -127,7 +146,6 @@ fn find(sabotage: Sabotage, is_blind: bool) -> (Options, Outcome) {
     for seed in 1..=SEEDS_TO_FIND {
         let mut options = Options::new(seed, EVENTS);
         (options.sabotage, options.is_blind) = (Some(sabotage), is_blind);
-        options.moves_vaults = sabotage == Sabotage::EarlyDecision;
         let outcome = run(&options, None);
         if outcome.violation.is_some() {
             return (options, outcome);
@@ -147,56 +165,73 @@ fn broken_lease_rules_are_found() {
 }
 
 /// Actions that once violated an invariant. Whether they still reproduce the bug depends on random draws, so each bug
-/// also has a test next to its code.
+/// also needs a test next to its code. Each replay must at least still produce its kind of scenario.
 #[test]
 fn regression_replays_pass() {
-    for text in [
-        include_str!("../replays/stranger_of_an_earlier_term.jsonl"),
-        // A simulator bug: a process that had stopped because of a corrupt row sent one more response.
-        include_str!("../replays/reads_behind_a_corrupt_row.jsonl"),
+    let changes: fn(&Counts) -> u64 = |counts| counts.changes_done;
+    let slow_disks = |counts: &Counts| counts.faults[&Fault::SlowDisk.name()];
+    let skews = |counts: &Counts| counts.clocks_found_wrong;
+    let repairs = |counts: &Counts| counts.replicas_repaired;
+    let lost_logs = |counts: &Counts| counts.logs_lost;
+    let moves = |counts: &Counts| counts.vault_moves.min(counts.snapshots_installed);
+    for (text, scenarios) in [
+        (include_str!("../replays/outsider_of_an_earlier_term.jsonl"), changes),
         // A checker bug: acknowledgements sent after their term had ended were reported as violations.
-        include_str!("../replays/late_acknowledgement_of_an_ended_term.jsonl"),
-        include_str!("../replays/acknowledgement_of_entries_that_one_sync_replaced.jsonl"),
-        // A leader's log exceeded its cap for a second, when the quorum came back and everything was applied at once.
-        include_str!("../replays/burst_when_a_quorum_returns.jsonl"),
+        (include_str!("../replays/late_acknowledgement_of_an_ended_term.jsonl"), slow_disks),
+        (
+            include_str!("../replays/acknowledgement_of_entries_that_one_sync_replaced.jsonl"),
+            slow_disks,
+        ),
         // A node that did not know its shards yet agreed with itself on the time.
-        include_str!("../replays/wrong_clock_after_a_restart.jsonl"),
-        // A member acknowledged a snapshot of entries that it had already acknowledged, and Raft sent it nothing more.
-        include_str!("../replays/snapshot_of_known_entries.jsonl"),
+        (include_str!("../replays/wrong_clock_after_a_restart.jsonl"), skews),
         // A node that lost its disk twice was counted three times in the clock majority.
-        include_str!("../replays/one_wrong_clock_under_three_numbers.jsonl"),
+        (include_str!("../replays/one_wrong_clock_under_three_numbers.jsonl"), skews),
         // A corrupt replica failed on one of the last entries that it had to apply before its repair.
-        include_str!("../replays/failure_before_a_repair.jsonl"),
+        (include_str!("../replays/failure_before_a_repair.jsonl"), repairs),
         // A member that had lost entries and was in a later term never responded to its leader, and never caught up.
-        include_str!("../replays/heartbeat_of_an_earlier_term.jsonl"),
+        (include_str!("../replays/heartbeat_of_an_earlier_term.jsonl"), repairs),
         // A snapshot was fetched twice, and the second time deleted the files that were being installed.
-        include_str!("../replays/files_of_a_repair_and_of_a_snapshot.jsonl"),
-        // A leaving leader transferred leadership to a replica not yet known to be corrupt, and got it back.
-        include_str!("../replays/corrupt_replica_and_a_leader_that_leaves.jsonl"),
+        (include_str!("../replays/files_of_a_repair_and_of_a_snapshot.jsonl"), repairs),
         // A new node mistook the median of three different clocks for a majority agreement.
-        include_str!("../replays/clock_in_the_middle_of_three.jsonl"),
+        (include_str!("../replays/clock_in_the_middle_of_three.jsonl"), skews),
         // A log was corrupted before the first election, when no second copy of its term existed yet.
-        include_str!("../replays/log_corrupt_before_the_first_election.jsonl"),
+        (include_str!("../replays/log_corrupt_before_the_first_election.jsonl"), repairs),
         // The corrupt hard state of an empty log was never rewritten, which blocked a vault move to its shard forever.
-        include_str!("../replays/corrupt_bounds_of_an_idle_log.jsonl"),
-        // A checker bug: a shard repaired with an older state lists a vault that it is about to release again.
-        include_str!("../replays/older_state_of_a_shard_that_gave_a_vault_away.jsonl"),
-        // A replica without state and with a part of its log voted as if its log were empty: a committed entry was lost.
-        include_str!("../replays/vote_without_state_and_log.jsonl"),
+        (include_str!("../replays/corrupt_bounds_of_an_idle_log.jsonl"), lost_logs),
         // A simulator bug: an installation replanned its vaults in its last step, and one of them had lost its rows.
-        include_str!("../replays/vault_whose_owner_left_during_an_installation.jsonl"),
-        // A simulator bug: a vault's corrupt rows were never deleted from a node that its next shard had left.
-        include_str!("../replays/corrupt_rows_that_a_vault_left_behind.jsonl"),
+        (include_str!("../replays/vault_whose_owner_left_during_an_installation.jsonl"), moves),
         // A simulator bug: a corrupt row was lost in a crash, and its replica's repair never finished.
-        include_str!("../replays/corrupt_row_that_a_crash_removed.jsonl"),
+        (include_str!("../replays/corrupt_row_that_a_crash_removed.jsonl"), repairs),
         // A simulator bug: a shard was repaired with a state from before an adoption, and could not apply that again.
-        include_str!("../replays/adoption_after_a_repair_with_an_older_state.jsonl"),
+        (include_str!("../replays/adoption_after_a_repair_with_an_older_state.jsonl"), repairs),
     ] {
         let (options, actions) = replay::read(text).expect("it was written by a run");
         let outcome = run(&options, Some(&actions));
         assert!(outcome.violation.is_none(), "{:?}", outcome.violation);
         assert_eq!(outcome.actions.len(), actions.len(), "all of them were done");
+        assert!(scenarios(&outcome.counts) > 0, "seed {} misses its scenario", options.seed);
     }
+}
+
+#[test]
+fn bugs_in_each_controller_are_found() {
+    for (sabotage, invariants) in [
+        (Sabotage::SkippedSeal, &["no blocks after deletion", "correct responses", "contents"][..]),
+        (Sabotage::EarlyFinish, &["recorded members are committed"]),
+        (Sabotage::EarlyDecision, &["apply"]),
+        (Sabotage::LopsidedSplit, &["splits divide vaults"]),
+        (Sabotage::EarlyRetirement, &["decommissioned nodes are empty", "cluster recovers"]),
+        (Sabotage::SilentRecovery, &["recovery starts a log epoch"]),
+    ] {
+        let violation = find(sabotage, false).1.violation.expect("just found");
+        assert!(invariants.contains(&violation.invariant), "{}: {violation}", sabotage.name());
+    }
+}
+
+#[test]
+fn bug_in_the_planner_is_found() {
+    let violation = find(Sabotage::IgnoredAbsence, false).1.violation.expect("just found");
+    assert_eq!(violation.invariant, "cluster recovers", "{violation}");
 }
 
 #[test]

@@ -8,10 +8,7 @@ use ledger_types::StateKey;
 
 use super::*;
 
-/// A seed whose run ends healthy.
-const SEED: u64 = 4;
 /// The shard whose rows are corrupted.
-const NUMBER: usize = 1;
 const SHARD: ShardId = ShardId(1);
 
 /// What the final checks report after a row was replaced on one replica, or on all.
@@ -22,7 +19,7 @@ fn with_another_row(
     key: &[u8],
     value: Option<Vec<u8>>,
 ) -> (&'static str, String) {
-    let members = world.plans[NUMBER].members.keys().copied();
+    let members = world.member_places(SHARD).into_iter();
     let places: Vec<usize> =
         if is_on_each { members.collect() } else { members.skip(1).take(1).collect() };
     let disk = &world.nodes[places[0]].disk;
@@ -46,7 +43,7 @@ fn with_another_row(
 /// A vault of the shard, and one of its rows in a column family.
 fn vault_and_row(world: &World, family: Family) -> (VaultRef, Vec<u8>, Vec<u8>) {
     let disk = &world.nodes[world.leader_place(SHARD).expect("it has a leader")].disk;
-    let vault = owned_vaults(disk, SHARD).expect("rows can be read")[0];
+    let vault = world.busiest_vault(SHARD);
     let (from, to) = vault_range(vault);
     let (key, value) = disk.range(family, &from, &to).next().expect("it has rows");
     (vault, key.to_vec(), value.to_vec())
@@ -54,7 +51,7 @@ fn vault_and_row(world: &World, family: Family) -> (VaultRef, Vec<u8>, Vec<u8>) 
 
 #[test]
 fn diverged_replica_is_detected() {
-    let mut world = World::ended(SEED);
+    let mut world = World::ended();
     let (_, key, value) = vault_and_row(&world, Family::History);
     let found = with_another_row(&mut world, false, Family::History, &key, None);
     assert_eq!(found.0, "identical replicas", "{found:?}");
@@ -77,7 +74,7 @@ fn diverged_replica_is_detected() {
 
 #[test]
 fn identically_wrong_replicas_are_detected() {
-    let mut world = World::ended(SEED);
+    let mut world = World::ended();
     let (vault, ..) = vault_and_row(&world, Family::Latest);
     let (name, ..) = world.checker.entities(vault)[0];
     let key = latest_key(vault, StateKey::entity(name).as_bytes());
@@ -108,7 +105,7 @@ fn identically_wrong_replicas_are_detected() {
 
 #[test]
 fn missing_vault_or_wrong_tip_is_detected() {
-    let mut world = World::ended(SEED);
+    let mut world = World::ended();
     world.options.is_blind = true;
     let (vault, ..) = vault_and_row(&world, Family::Latest);
     let owned = owned_row_key(SHARD, vault);
@@ -133,9 +130,9 @@ fn missing_vault_or_wrong_tip_is_detected() {
 
 #[test]
 fn recovery_timeout_is_detected() {
-    let mut world = World::ended(SEED);
+    let mut world = World::ended();
     let since = world.now;
-    let place = *world.plans[NUMBER].members.keys().next().expect("it has members");
+    let place = world.member_places(SHARD)[0];
     let process = world.nodes[place].process.take();
     assert!(process.is_some(), "all of them run");
     world.now = since + RECOVERY_TIMEOUT_US;
@@ -152,10 +149,10 @@ fn recovery_timeout_is_detected() {
 
 #[test]
 fn checkpoint_of_different_log_is_detected() {
-    let mut world = World::ended(SEED);
+    let mut world = World::ended();
     let place = world.leader_place(SHARD).expect("it has a leader");
     let disk = &world.nodes[place].disk;
-    let vault = owned_vaults(disk, SHARD).expect("rows can be read")[0];
+    let vault = world.busiest_vault(SHARD);
     let root = |size| query::log_root(disk, vault, size).expect("it has had that size");
     let right = RecordedCheckpoint { vault, size: 3, root: root(3) };
     let wrong = RecordedCheckpoint { vault, size: 3, root: root(2) };

@@ -7,11 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ledger_meta::commands::{SystemRejection, SystemResult};
+use ledger_proof::DecodeError;
 use ledger_proof::transaction::{AppliedOperation, Transaction};
 use ledger_shard_core::apply::{CommandResult, ConditionFailure, NewBlock};
 use ledger_shard_core::command::WriteResult;
 use ledger_shard_core::command::record_checkpoint::CheckpointRejection;
-use ledger_shard_core::rows::{block_body_key, decode_body};
+use ledger_shard_core::rows::{VaultRow, VaultStatus, block_body_key, decode_body};
 use ledger_shard_core::view::{Family, RowWrite};
 use ledger_types::{Condition, Digest, Operation, Outcome, VaultRef};
 
@@ -36,6 +37,12 @@ pub(crate) struct Chain {
     known: u64,
     /// Deletion requests and responses seen for the vault.
     end: End,
+    /// Every executed operation with its height and time, from which a rollback rebuilds the state.
+    executed: Vec<(u64, u64, Operation)>,
+    /// True if the vault ever had a first block, even if a quorum recovery has lost it.
+    was_created: bool,
+    /// True from a quorum recovery until the block that starts the new log epoch.
+    awaits_recovery_block: bool,
 }
 
 /// Progress of a vault's deletion, as observed by clients.
@@ -86,6 +93,7 @@ impl Chain {
         now_s: u64,
         operation: &Operation,
     ) -> Result<Outcome, String> {
+        self.executed.push((height, now_s, operation.clone()));
         let (key, value) = match operation {
             Operation::SetEntity { key, value, condition, .. } => {
                 let before = self.latest(key).filter(|_| !self.is_expired(key, now_s));
@@ -157,6 +165,37 @@ impl Checker {
         }
     }
 
+    /// Records that `_system` reports a vault as deleted.
+    pub(crate) fn record_deletion(&mut self, vault: VaultRef) {
+        self.chains.entry(vault).or_default().end.is_deleted = true;
+    }
+
+    /// True if any replica has made the vault's first block.
+    pub(crate) fn was_created(&self, vault: VaultRef) -> bool {
+        self.chains.get(&vault).is_some_and(|chain| chain.was_created)
+    }
+
+    /// Rolls a vault back to the row of the replica from which its shard recovers; `None` if that lacks the vault.
+    pub(crate) fn roll_back(&mut self, vault: VaultRef, row: Option<&VaultRow>) {
+        let Some(chain) = self.chains.get_mut(&vault) else { return };
+        let Chain { mut blocks, known, mut end, executed, was_created, .. } = std::mem::take(chain);
+        let height = row.map_or(0, |row| row.height);
+        blocks.truncate(row.map_or(0, |row| row.height as usize + 1));
+        end.is_deleted &= row.is_some_and(|row| row.status.is_deleted());
+        end.is_purged &= row.is_some_and(|row| row.status == VaultStatus::Purged);
+        *chain = Chain { blocks, known: known.min(height), end, was_created, ..Chain::default() };
+        for (at, now_s, operation) in executed.iter().take_while(|(at, ..)| *at <= height) {
+            chain.execute(*at, *now_s, operation).expect("it succeeded before");
+        }
+    }
+
+    /// Requires the next block of a vault that has survived a quorum recovery to start a new log epoch.
+    pub(crate) fn expect_recovery_block(&mut self, vault: VaultRef) {
+        if let Some(chain) = self.chains.get_mut(&vault) {
+            chain.awaits_recovery_block = !chain.blocks.is_empty();
+        }
+    }
+
     /// When a client first requested the deletion of the vault.
     pub(crate) fn delete_requested(&self, vault: VaultRef) -> Option<Micros> {
         self.chains.get(&vault)?.end.delete_requested
@@ -169,8 +208,8 @@ impl Checker {
 
     /// True if a replica may have purged the vault.
     pub(crate) fn may_be_purged(&self, vault: VaultRef) -> bool {
-        self.is_ended(vault)
-            && self.chains.get(&vault).is_some_and(|chain| chain.end.is_purge_requested)
+        let end = self.chains.get(&vault).map(|chain| &chain.end);
+        end.is_some_and(|end| end.delete_requested.is_some() && end.is_purge_requested)
     }
 
     /// True if the vault was reported as purged.
@@ -259,17 +298,16 @@ impl Checker {
                 return Err(("one block per height", detail));
             }
         }
+        chain.was_created = true;
         if height == 0 || vault == VaultRef::SYSTEM {
             return Ok(());
         }
-        let key = block_body_key(vault, height);
-        let body = rows.iter().find(|row| row.family == Family::Blocks && row.key == key);
-        let body = body.and_then(|row| row.value.as_deref()).unwrap_or_default();
         let broken = |detail: String| ("chain", format!("vault {vault}, {height}: {detail}"));
-        let transactions = decode_body(body).map_err(|error| broken(error.to_string()))?;
-        for (number, bytes) in (0..).zip(transactions) {
-            let transaction =
-                Transaction::decode(bytes).map_err(|error| broken(error.to_string()))?;
+        let transactions = transactions(block, rows).map_err(|error| broken(error.to_string()))?;
+        if std::mem::take(&mut chain.awaits_recovery_block) {
+            return check_recovery_block(block, &transactions);
+        }
+        for (number, transaction) in (0..).zip(transactions) {
             let place = (height, number);
             let now_s = block.timestamp_ns / 1_000_000_000;
             apply_transaction(chain, vault, place, now_s, &transaction, requests)
@@ -289,6 +327,12 @@ impl Checker {
         let (vault, is_checkpoint) = (requested.vault, requested.kind == RequestKind::Checkpoint);
         let wrong = |detail: String| Err(("correct responses", format!("request {id}: {detail}")));
         let known = match result {
+            CommandResult::System(
+                SystemResult::VaultDeleting { .. }
+                | SystemResult::Rejected(
+                    SystemRejection::VaultMoving { .. } | SystemRejection::VaultCreating { .. },
+                ),
+            ) if requested.ending == Some(DeletionStep::Delete) => return Ok(()),
             CommandResult::VaultDeleted
             | CommandResult::VaultPurged
             | CommandResult::VaultNotDeleted => {
@@ -373,6 +417,31 @@ impl Checker {
         }
         chain.known = chain.known.max(height);
         Ok(())
+    }
+}
+
+/// The transactions of a block, from the rows that were written with it.
+pub(crate) fn transactions(
+    block: &NewBlock,
+    rows: &[RowWrite],
+) -> Result<Vec<Transaction>, DecodeError> {
+    let key = block_body_key(block.vault, block.height);
+    let body = rows.iter().find(|row| row.family == Family::Blocks && row.key == key);
+    let body = body.and_then(|row| row.value.as_deref()).unwrap_or_default();
+    decode_body(body)?.into_iter().map(Transaction::decode).collect()
+}
+
+/// Checks the first block after a quorum recovery. Without it, clients could not tell the loss from a forged history.
+fn check_recovery_block(block: &NewBlock, transactions: &[Transaction]) -> CheckResult {
+    let operations: Vec<_> = transactions.iter().flat_map(|one| &one.operations).collect();
+    match operations[..] {
+        [AppliedOperation::Recovery(recovery)] if recovery.from_height + 1 == block.height => {
+            Ok(())
+        }
+        _ => {
+            let detail = format!("vault {} continues with {operations:?}", block.vault);
+            Err(("recovery starts a log epoch", detail))
+        }
     }
 }
 

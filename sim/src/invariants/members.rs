@@ -11,8 +11,8 @@ use super::CheckResult;
 /// The newest committed configuration of a shard, and the replicas that were removed before it.
 #[derive(Default)]
 pub(super) struct MemberHistory {
-    index: u64,
-    conf: Option<ConfState>,
+    pub(super) index: u64,
+    pub(super) conf: Option<ConfState>,
     left: BTreeSet<u64>,
 }
 

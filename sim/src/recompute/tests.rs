@@ -9,8 +9,6 @@ use ledger_shard_core::view::RowWrite;
 use super::*;
 use crate::world::World;
 
-/// A seed whose run gives a vault of this shard rows in every column family.
-const SEED: u64 = 1;
 const SHARD: ShardId = ShardId(1);
 
 /// A member's disk, its shard row, and a vault with rows in every column family.
@@ -22,11 +20,11 @@ struct HealthyVault {
 }
 
 fn whole() -> HealthyVault {
-    let mut world = World::ended(SEED);
-    let place = *world.plans[1].members.keys().next().expect("a shard has members");
+    let mut world = World::ended();
+    let place = world.member_places(SHARD)[0];
     let disk = std::mem::take(&mut world.nodes[place].disk);
     let row = boot::shard_row(&disk, SHARD).expect("a member has its row");
-    let vault = owned_vaults(&disk, SHARD).expect("its rows can be read")[0];
+    let vault = world.busiest_vault(SHARD);
     let state = query::vault_row(&disk, vault).expect("it is there");
     HealthyVault { disk, row, vault, state }
 }
@@ -75,13 +73,13 @@ fn bent(value: &[u8]) -> Option<Vec<u8>> {
 
 #[test]
 fn shards_of_healthy_run_pass() {
-    let world = World::ended(SEED);
+    let world = World::ended();
     let mut vaults = 0;
-    for plan in &world.plans {
-        for &place in plan.members.keys() {
+    for shard in &world.metadata.shards {
+        for place in world.member_places(shard.id) {
             let disk = &world.nodes[place].disk;
-            let row = boot::shard_row(disk, plan.shard).expect("a member has its row");
-            vaults += check(disk, plan.shard, &row, false).expect("it held");
+            let row = boot::shard_row(disk, shard.id).expect("a member has its row");
+            vaults += check(disk, shard.id, &row, false).expect("it held");
         }
     }
     assert!(vaults >= 6, "{vaults}");

@@ -1,21 +1,16 @@
-//! Tests for the ownership invariants, and for complete vault moves.
+//! Tests for the ownership invariants.
 
 use ledger_shard_core::entry::{EntryBuilder, EntryKind};
 use ledger_types::ReplicaId;
 
 use super::*;
-use crate::world::Options;
-
-fn vault_moves() -> VaultMoves {
-    VaultMoves::new(1, true, &mut Swarm::draw(1))
-}
 
 /// The first invariant that these owned table entries violate. Each is a shard, an epoch, and whether the shard owns
 /// the vault.
 fn broken(owners: &[(u64, u64)], lines: &[(u64, u64, bool)]) -> &'static str {
-    let (vault, mut vault_moves) = (VaultRef::new(1, 0), vault_moves());
+    let (vault, mut vault_moves) = (VaultRef::new(1, 0), VaultMoves::new(1));
     for &(shard, epoch) in owners {
-        vault_moves.take_owner(vault, (ShardId(shard), OwnerEpoch(epoch)));
+        vault_moves.record_owner(vault, (ShardId(shard), OwnerEpoch(epoch)));
     }
     for &(shard, epoch, is_owner) in lines {
         let state = if is_owner { OwnedState::Active } else { OwnedState::Released };
@@ -41,25 +36,6 @@ fn ownership_is_exclusive_and_assigned_by_system() {
     let both = [(1, 1), (1, 2), (2, 2)];
     let taken = [(1, 1, true), (1, 2, true), (2, 2, true)];
     assert_eq!(broken(&both, &taken), "one owner per epoch");
-}
-
-#[test]
-fn system_records_initial_owners_and_all_moves_finish() {
-    let mut moves = 0;
-    for seed in 1..=3 {
-        let mut options = Options::new(seed, 10_000);
-        options.moves_vaults = true;
-        let mut world = World::new(options, None);
-        world.run();
-        assert_eq!(world.violation, None, "seed {seed}");
-        assert_eq!(world.unfinished_move(), None, "seed {seed}");
-        for &(shard, vault) in &world.clients.vaults {
-            let owners = &world.vault_moves.owners[&vault];
-            assert_eq!(owners.first(), Some(&(shard, EPOCH)), "seed {seed}, vault {vault}");
-            moves += owners.len() - 1;
-        }
-    }
-    assert!(moves > 0, "vaults move");
 }
 
 #[test]
