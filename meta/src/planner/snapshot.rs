@@ -2,6 +2,7 @@
 //!
 //! It owns its data, so that planning, which is slow in a large cluster, does not delay the handling of reports.
 
+use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use super::{
     ClusterView, Plan, PlanReason, PlannerSettings, REPORT_TIMEOUT, ReplicaChange, ReportTable,
     plan,
 };
+use crate::members::plan_replacements;
 
 /// A point-in-time view of the cluster's metadata and the latest node reports.
 #[derive(Clone, Debug)]
@@ -66,7 +68,7 @@ impl ClusterSnapshot {
     }
 
     /// True if the change replaces a replica of a removed node that has a live successor with the same name. The
-    /// successor gets the replica immediately, without a warm-up.
+    /// successor gets the replica immediately, without a warm-up, unless it already has one of that shard.
     pub(super) fn has_successor(&self, change: &ReplicaChange) -> bool {
         let nodes = &self.metadata.nodes;
         let is_succeeded = |old: &Arc<NodeEntity>| {
@@ -80,6 +82,10 @@ impl ClusterSnapshot {
         change.reason == PlanReason::LostReplica
             && change.remove.iter().all(|voter| {
                 nodes.iter().find(|node| node.id == voter.node).is_some_and(is_succeeded)
+            })
+            && self.metadata.shards.iter().any(|shard| {
+                shard.id == change.shard
+                    && !plan_replacements(nodes, slice::from_ref(shard)).is_empty()
             })
     }
 

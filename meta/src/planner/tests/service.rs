@@ -264,3 +264,13 @@ fn successor_with_same_name_gets_replicas_of_removed_node() {
     };
     assert_eq!([commands("n-3"), commands("other")], [0, 1]);
 }
+
+#[test]
+fn replica_of_removed_node_goes_elsewhere_if_successor_already_has_one() {
+    let mut service = service(4, &[&[1, 2, 3]]);
+    service.cluster.down.insert(NodeId(3));
+    service.cluster.set_state(3, NodeState::Removed);
+    Arc::make_mut(&mut service.cluster.nodes[1]).name = "n-3".to_owned();
+    service.run(5);
+    assert_eq!(service.commands.len(), 1);
+}
