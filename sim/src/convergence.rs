@@ -8,7 +8,7 @@ use std::fmt::Debug;
 
 use ledger_meta::commands::NodeIntent;
 use ledger_meta::planner::{PlacementStatus, PlanBlocker};
-use ledger_proof::system_entity::{NodeState, ShardEntity, VaultState};
+use ledger_proof::system_entity::{NodeState, ShardEntity, ShardReplica, VaultState};
 use ledger_types::{NodeId, ShardId};
 
 use crate::budget::{SYSTEM_VOTERS_MAX, VOTERS_MIN, is_abandoned};
@@ -115,8 +115,16 @@ impl World {
         let eligible = self.eligible_nodes();
         match *blocker {
             PlanBlocker::NoMajority { alive, voters, .. } => {
-                let down = shard.replicas.iter().filter(|one| !self.is_running(one.node));
-                self.lacks_quorum(shard) || (1..=down.count()).contains(&(voters - alive))
+                let (running, down): (Vec<_>, Vec<&ShardReplica>) =
+                    shard.replicas.iter().partition(|one| self.is_running(one.node));
+                // A voter that has lost a part of its rows may be unable to help without those that are down.
+                let is_damaged = |one: &&&ShardReplica| {
+                    one.in_old_set
+                        && !self.is_intact(shard.id, (one.replica_id, self.place_of(one.node)))
+                };
+                let unavailable = down.len() + running.iter().filter(is_damaged).count();
+                self.lacks_quorum(shard)
+                    || (!down.is_empty() && (1..=unavailable).contains(&(voters - alive)))
             }
             PlanBlocker::NoEligibleNode { .. } => {
                 let spare = eligible.iter().filter(|&&node| shard.replica_on(node).is_none());

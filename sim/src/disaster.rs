@@ -7,6 +7,7 @@
 //! One survivor always has every committed entry of `_system`. Metadata that is older than the shards it describes
 //! needs manual repairs, which are not simulated.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ledger_proof::system_entity::{NodeState, ShardEntity};
@@ -121,8 +122,8 @@ impl World {
     pub(crate) fn stop_to_recover(&mut self, place: usize, recovery: QuorumRecovery) {
         let QuorumRecovery { shard, replica_id, .. } = recovery;
         let Some(process) = &mut self.nodes[place].process else { return };
-        if !process.recovering.contains_key(&shard) {
-            process.recovering.insert(shard, recovery);
+        if let Entry::Vacant(entry) = process.recovering.entry(shard) {
+            entry.insert(recovery);
             process.hibernated.remove(&shard);
             self.give(place, Input::Stop { shard, replica_id });
         }

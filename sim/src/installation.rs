@@ -179,7 +179,7 @@ pub(crate) fn marked_shards(disk: &Disk) -> Vec<ShardId> {
 }
 
 impl World {
-    /// True if a shard's rows may be replaced or deleted from now on. In production, one thread does that for all shards.
+    /// True if a shard's rows may be replaced or deleted from now on. In production, one thread serves all shards.
     pub(crate) fn may_change_rows(&mut self, place: usize, shard: ShardId) -> bool {
         let process = self.nodes[place].process.as_mut().expect("checked by the caller");
         *process.changing.get_or_insert(shard) == shard

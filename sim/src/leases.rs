@@ -1,6 +1,6 @@
 //! Reads under leader leases, and the invariant that makes them linearizable.
 //!
-//! Requests are served outside the driver, as in production, so also while a node's steps are paused. Clients' reads pass
+//! Requests are served outside the driver, as in production, so also while a node is paused. Clients' reads pass
 //! the usual checks, but rarely hit the moment at which a lease is wrong. So whenever an entry is applied or a lease is
 //! published, [`World::check_leases`] also checks what a read on each node would see.
 

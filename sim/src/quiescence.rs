@@ -1,7 +1,7 @@
 //! Liveness of quiescence: no replica stays quiesced while its shard needs it awake, and idle shards do quiesce.
 //!
-//! The check compares what a quiesced replica claims with the true state of the cluster. It does not rely on requests, which
-//! wake replicas themselves and would hide a missing wake-up.
+//! The check compares what a quiesced replica claims with the cluster's true state. It does not rely on requests,
+//! which wake replicas themselves and would hide a missing wake-up.
 
 use std::collections::BTreeMap;
 

@@ -67,7 +67,8 @@ impl World {
         (is_pending || is_early || !commands.is_empty()).then_some(commands)
     }
 
-    /// The command that the bootstrap controller proposes. It asks for no data shards, so that they can be spread over the nodes that join.
+    /// The command that the bootstrap controller proposes. It asks for no data shards, so that they can be spread
+    /// over the nodes that join.
     pub(crate) fn bootstrap_command(&self) -> BootstrapCluster {
         let initial_members = &self.nodes[..self.swarm.initial_members];
         BootstrapCluster {

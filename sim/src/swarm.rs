@@ -211,8 +211,8 @@ impl Swarm {
         (self.core.tick_ms, self.core.election_ticks) = (20, 10);
     }
 
-    /// The largest drift that a fault gives a monotonic clock, in parts per million. With leases, the slowest clock runs
-    /// at 82 % of the fastest, just within their bound.
+    /// The largest drift that a fault gives a monotonic clock, in parts per million. With leases, the slowest clock
+    /// runs at 82 % of the fastest, just within their bound.
     pub(crate) fn fault_drift_ppm(&self) -> u64 {
         if self.core.lease_ms > 0 { 100_000 } else { 200_000 }
     }

@@ -1,8 +1,8 @@
 //! Vault moves between shards under faults.
 //!
 //! Simulates operators' move requests and clients' stale routing, and checks the ownership invariants. The moves
-//! themselves are driven by the production controllers. Every command that they send to a shard is remembered and may be
-//! proposed again at any later time.
+//! themselves are driven by the production controllers. Every command that they send to a shard is remembered and may
+//! be proposed again at any later time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
