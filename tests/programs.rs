@@ -25,19 +25,19 @@ static PROGRAM_DIRECTORY: LazyLock<PathBuf> = LazyLock::new(|| {
     target_directory().join("release")
 });
 
-/// The server. Panics if it fails to build.
+/// Returns the path of the server binary. Panics if it fails to build.
 pub fn server_program() -> &'static Path {
     static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| PROGRAM_DIRECTORY.join("ledger"));
     &PROGRAM
 }
 
-/// The CLI. Panics if it fails to build.
+/// Returns the path of the CLI binary. Panics if it fails to build.
 pub fn tool_program() -> &'static Path {
     static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| PROGRAM_DIRECTORY.join("ledger-cli"));
     &PROGRAM
 }
 
-/// The demo. Panics if it fails to build.
+/// Returns the path of the demo binary. Panics if it fails to build.
 pub fn demo_program() -> &'static Path {
     static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| PROGRAM_DIRECTORY.join("ledger-demo"));
     &PROGRAM

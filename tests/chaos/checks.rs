@@ -44,7 +44,7 @@ pub(crate) async fn check(recorder: &Recorder, copies: &Copies) -> Vec<(&'static
         }
     }
     checks.push(("blocks read back", blocks_read));
-    checks.extend(check_sights(recorder, copies));
+    checks.extend(check_observed_blocks(recorder, copies));
     checks.push(("entities compared", check_entities(recorder, copies).await));
     checks
 }
@@ -73,7 +73,7 @@ async fn check_chain(
 }
 
 /// Checks that all observers saw the same blocks, and that watchers missed none.
-fn check_sights(recorder: &Recorder, copies: &Copies) -> Vec<(&'static str, u64)> {
+fn check_observed_blocks(recorder: &Recorder, copies: &Copies) -> Vec<(&'static str, u64)> {
     let blocks = recorder.records.lock().blocks.clone();
     let mut agreement = Agreement::new();
     for block in &blocks {

@@ -34,7 +34,7 @@ const PLANNER_POINT: &str = "planner::propose";
 
 /// An operator request concerning a node.
 #[derive(Clone, Copy, Debug)]
-enum Wish {
+enum NodeRequest {
     Decommission,
     Drain,
     TakeBack,
@@ -60,24 +60,24 @@ impl Elasticity {
     }
 
     /// Nodes that are neither leaving nor drained.
-    fn staying(&self, nodes: &Nodes) -> Vec<usize> {
+    fn staying_nodes(&self, nodes: &Nodes) -> Vec<usize> {
         let mut staying = nodes.members();
         staying.retain(|place| !nodes.nodes[*place].is_leaving && !self.drained.contains(place));
         staying
     }
 
     /// A free slot for a new node. A lost node's slot becomes free once the cluster has removed it.
-    fn free_place(&self, nodes: &Nodes) -> Option<usize> {
+    fn free_slot(&self, nodes: &Nodes) -> Option<usize> {
         let absent = nodes.in_health(Health::Absent);
         absent.into_iter().find(|place| !self.lost.contains(place))
     }
 
     /// Whether a change of this kind is safe to start now. Always true for kinds that do not change membership.
     pub(crate) fn may(&self, nodes: &Nodes, kind: Kind) -> bool {
-        let staying = self.staying(nodes).len();
+        let staying = self.staying_nodes(nodes).len();
         let has_surplus = self.lost.is_empty() && staying > NODES;
         match kind {
-            Kind::Join => self.free_place(nodes).is_some(),
+            Kind::Join => self.free_slot(nodes).is_some(),
             Kind::Leave | Kind::Drain => has_surplus,
             Kind::Lose => has_surplus && staying == nodes.members().len(),
             _ => true,
@@ -87,9 +87,9 @@ impl Elasticity {
     /// The node to apply the change to: `wanted` if it is eligible.
     pub(crate) fn place_for(&self, nodes: &Nodes, kind: Kind, wanted: usize) -> usize {
         match kind {
-            Kind::Join => self.free_place(nodes).expect("it may begin"),
+            Kind::Join => self.free_slot(nodes).expect("it may begin"),
             Kind::Leave | Kind::Drain | Kind::Lose => {
-                let staying = self.staying(nodes);
+                let staying = self.staying_nodes(nodes);
                 if staying.contains(&wanted) { wanted } else { staying[0] }
             }
             _ => wanted,
@@ -114,7 +114,7 @@ impl Elasticity {
             }
             Kind::Leave => {
                 nodes.nodes[place].is_leaving = true;
-                self.submit(place, Wish::Decommission).await;
+                self.submit(place, NodeRequest::Decommission).await;
             }
             Kind::Lose => match nodes.wait_ready().await {
                 Ok(()) => {
@@ -129,7 +129,7 @@ impl Elasticity {
             },
             Kind::Drain => {
                 self.drained.insert(place);
-                self.submit(place, Wish::Drain).await;
+                self.submit(place, NodeRequest::Drain).await;
             }
             _ => {
                 let client = self.client.with_deadline(LONG_CALL_TIMEOUT);
@@ -140,21 +140,21 @@ impl Elasticity {
     }
 
     pub(crate) async fn take_back(&mut self, place: usize) {
-        if self.submit(place, Wish::TakeBack).await {
+        if self.submit(place, NodeRequest::TakeBack).await {
             self.drained.remove(&place);
         }
     }
 
     /// Sends an operator request for a node. Returns whether it was accepted.
-    async fn submit(&self, place: usize, wish: Wish) -> bool {
+    async fn submit(&self, place: usize, wish: NodeRequest) -> bool {
         let request = async {
             let listed = self.client.list_nodes(false).await.map_err(|error| error.to_string())?;
             let node = member(&listed.nodes, place).ok_or("node is not a member")?;
             let node = [NodeId(node.node_id)];
             let plan = match wish {
-                Wish::Decommission => self.client.decommission_nodes(&node, false).await,
-                Wish::Drain => self.client.drain_nodes(&node, false, false).await,
-                Wish::TakeBack => self.client.drain_nodes(&node, true, false).await,
+                NodeRequest::Decommission => self.client.decommission_nodes(&node, false).await,
+                NodeRequest::Drain => self.client.drain_nodes(&node, false, false).await,
+                NodeRequest::TakeBack => self.client.drain_nodes(&node, true, false).await,
             };
             plan.map_err(|error| error.to_string())
         };
@@ -187,7 +187,7 @@ impl Elasticity {
             }
             is_late
         };
-        while let Err(why) = self.let_go(nodes).await {
+        while let Err(why) = self.finish_node_changes(nodes).await {
             if is_late(&why) {
                 return BTreeMap::new();
             }
@@ -223,7 +223,7 @@ impl Elasticity {
 
     /// Undrains drained nodes, and decommissions leaving and lost nodes, retrying earlier rejections. The error names a
     /// node that has not left yet.
-    async fn let_go(&mut self, nodes: &mut Nodes) -> Result<(), String> {
+    async fn finish_node_changes(&mut self, nodes: &mut Nodes) -> Result<(), String> {
         for place in self.drained.clone() {
             self.take_back(place).await;
             if self.drained.contains(&place) {
@@ -249,7 +249,7 @@ impl Elasticity {
             let is_staying =
                 |node: &v1::OperatedNode| node.membership() != v1::NodeMembership::Decommissioning;
             if member.is_some_and(is_staying) {
-                self.submit(place, Wish::Decommission).await;
+                self.submit(place, NodeRequest::Decommission).await;
             }
             let left = member.map(|node| (node.membership(), node.replicas, node.replicas_leaving));
             return Err(format!("node {place} has not left, with its replicas: {left:?}"));

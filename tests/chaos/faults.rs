@@ -22,7 +22,7 @@ use super::retries::{DATA_SHARDS, STEPS_MS, step_between_attempts};
 const SHARDS: std::ops::RangeInclusive<u64> = 0..=3;
 /// Percentage of faults that target a leader.
 const LEADERS_PERCENT: u32 = 60;
-/// Percentage of faults that get a second one at the same time, in a mix that overlaps.
+/// Percentage of faults that overlap with a second fault, if the mix allows overlaps.
 const OVERLAPS_PERCENT: u32 = 40;
 /// Range of the delay between the end of a fault and the next one.
 const PAUSE_MS: (u64, u64) = (50, 700);
@@ -117,20 +117,20 @@ impl Faults {
         let kind = self.mix.draw(&mut self.random, may)?;
         let victim = self.victim(nodes).await?;
         let victim = self.elasticity.place_for(nodes, kind, victim);
-        let lasts = Duration::from_millis(self.lasts_ms(kind)).min(self.lasts_max);
+        let lasts = Duration::from_millis(self.fault_duration_ms(kind)).min(self.lasts_max);
         *self.counts.entry(kind).or_default() += 1;
         self.note(format!("{kind:?} of node {victim} for {lasts:?}"));
         self.lasting.push(LastingFault { kind, victim });
-        self.harm(nodes, kind, victim).await;
+        self.inject(nodes, kind, victim).await;
         Some(lasts)
     }
 
-    fn lasts_ms(&mut self, kind: Kind) -> u64 {
+    fn fault_duration_ms(&mut self, kind: Kind) -> u64 {
         let (least, most) = match kind {
             Kind::Kill | Kind::KillAll | Kind::PowerCut | Kind::ReplaceDisk => (50, 1_500),
             Kind::Restart => (0, 200),
             Kind::FullDisk | Kind::FullDisks => (1_500, 4_500),
-            // Long enough for the clients to retry.
+            // The fault must last long enough for the clients to retry.
             Kind::RetriedStep => (1_000, 2_500),
             Kind::Flap => (300, 1_200),
             Kind::Drain | Kind::Lose => (1_000, 5_000),
@@ -143,7 +143,7 @@ impl Faults {
         self.random.random_range(least..=most)
     }
 
-    /// A running node, usually a leader.
+    /// Picks a running node as the target of a fault, usually a leader.
     async fn victim(&mut self, nodes: &Nodes) -> Option<usize> {
         let running = nodes.in_health(Health::Running);
         let wants_leader = self.random.random_range(0..100) < LEADERS_PERCENT;
@@ -158,7 +158,7 @@ impl Faults {
         running.get(other % running.len().max(1)).copied()
     }
 
-    async fn harm(&mut self, nodes: &mut Nodes, kind: Kind, victim: usize) {
+    async fn inject(&mut self, nodes: &mut Nodes, kind: Kind, victim: usize) {
         match kind {
             Kind::Kill => nodes.kill(victim),
             Kind::KillAll => {
@@ -196,7 +196,7 @@ impl Faults {
             kind if kind.is_elastic() => {
                 self.elasticity.begin(nodes, kind, victim, &mut self.random).await;
             }
-            _ => self.harm_network(nodes, kind, victim),
+            _ => self.inject_network_fault(nodes, kind, victim),
         }
     }
 
@@ -213,13 +213,13 @@ impl Faults {
     async fn flap(&mut self, nodes: &mut Nodes, victim: usize) {
         for flap in 0..FLAPS {
             let kind = if flap % 2 == 0 { Kind::Isolate } else { Kind::Flap };
-            self.harm_network(nodes, kind, victim);
+            self.inject_network_fault(nodes, kind, victim);
             let ms = self.random.random_range(20..=400);
             tokio::time::sleep(Duration::from_millis(ms)).await;
         }
     }
 
-    fn harm_network(&mut self, nodes: &mut Nodes, kind: Kind, victim: usize) {
+    fn inject_network_fault(&mut self, nodes: &mut Nodes, kind: Kind, victim: usize) {
         let shape = Shape {
             latency_ms: self.random.random_range(1..=120),
             jitter_ms: self.random.random_range(0..=80),

@@ -193,8 +193,8 @@ mod tests {
     use super::*;
 
     /// Timeout for expected events, and the time to wait for unexpected ones.
-    const SOON: Duration = Duration::from_secs(5);
-    const A_WHILE: Duration = Duration::from_millis(150);
+    const EVENT_TIMEOUT: Duration = Duration::from_secs(5);
+    const QUIET_PERIOD: Duration = Duration::from_millis(150);
 
     /// Both ends of a connection through a link, and the controls of its directions.
     struct Pair {
@@ -234,7 +234,7 @@ mod tests {
     async fn link_forwards_both_directions() {
         let mut pair = Pair::open().await;
         pair.send(b"there").await;
-        assert_eq!(pair.arrives(SOON).await.unwrap(), b"there");
+        assert_eq!(pair.arrives(EVENT_TIMEOUT).await.unwrap(), b"there");
         pair.far.write_all(b"back").await.unwrap();
         let mut bytes = [0; 4];
         pair.near.read_exact(&mut bytes).await.unwrap();
@@ -246,12 +246,12 @@ mod tests {
         let mut pair = Pair::open().await;
         pair.there.send_replace(Flow::Stall);
         pair.send(b"late").await;
-        assert_eq!(pair.arrives(A_WHILE).await, None);
+        assert_eq!(pair.arrives(QUIET_PERIOD).await, None);
         pair.far.write_all(b"back").await.unwrap();
         let mut bytes = [0; 4];
         pair.near.read_exact(&mut bytes).await.unwrap();
         pair.there.send_replace(Flow::Pass);
-        assert_eq!(pair.arrives(SOON).await.unwrap(), b"late");
+        assert_eq!(pair.arrives(EVENT_TIMEOUT).await.unwrap(), b"late");
     }
 
     #[tokio::test]
@@ -259,19 +259,19 @@ mod tests {
         let mut pair = Pair::open().await;
         pair.there.send_replace(Flow::Lose);
         pair.send(b"lost").await;
-        assert_eq!(pair.arrives(A_WHILE).await, None);
+        assert_eq!(pair.arrives(QUIET_PERIOD).await, None);
         pair.there.send_replace(Flow::Pass);
-        assert_eq!(pair.arrives(SOON).await.unwrap(), b"", "closed, and nothing arrived");
+        assert_eq!(pair.arrives(EVENT_TIMEOUT).await.unwrap(), b"", "closed, and nothing arrived");
     }
 
     #[tokio::test]
     async fn link_rejection_closes_existing_and_new_connections() {
         let mut pair = Pair::open().await;
         pair.there.send_replace(Flow::Reject);
-        assert_eq!(pair.arrives(SOON).await.unwrap(), b"");
+        assert_eq!(pair.arrives(EVENT_TIMEOUT).await.unwrap(), b"");
         let mut again = TcpStream::connect(pair.link.address()).await.unwrap();
         assert_eq!(again.read(&mut [0; 1]).await.unwrap_or(0), 0, "closed at once");
-        let reached = tokio::time::timeout(A_WHILE, pair.target.accept()).await;
+        let reached = tokio::time::timeout(QUIET_PERIOD, pair.target.accept()).await;
         assert!(reached.is_err(), "the target was reached");
     }
 
@@ -282,7 +282,7 @@ mod tests {
         pair.there.send_replace(Flow::Slow(shape));
         let begun = std::time::Instant::now();
         pair.send(&[1; 50]).await;
-        assert_eq!(pair.arrives(SOON).await.unwrap(), [1; 50]);
+        assert_eq!(pair.arrives(EVENT_TIMEOUT).await.unwrap(), [1; 50]);
         let first = begun.elapsed();
         assert!(first >= Duration::from_millis(150), "{first:?}");
         pair.send(&[2; 50]).await;
@@ -290,7 +290,7 @@ mod tests {
         pair.send(&[3; 50]).await;
         let mut rest = Vec::new();
         while rest.len() < 100 {
-            rest.extend(pair.arrives(SOON).await.unwrap());
+            rest.extend(pair.arrives(EVENT_TIMEOUT).await.unwrap());
         }
         assert!(rest.is_sorted(), "bytes were reordered");
     }

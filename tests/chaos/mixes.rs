@@ -61,12 +61,12 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// True if it needs a disk that can be filled and lose power.
+    /// Whether this fault needs a disk that can be filled and lose power.
     pub(crate) fn needs_disk(self) -> bool {
         matches!(self, Kind::FullDisk | Kind::FullDisks | Kind::PowerCut)
     }
 
-    /// True if it may start only while no other fault is active.
+    /// Whether this fault may start only while no other fault is active.
     pub(crate) fn begins_alone(self) -> bool {
         matches!(
             self,
@@ -80,13 +80,13 @@ impl Kind {
         )
     }
 
-    /// True if it changes the set of nodes or shards, or moves vaults.
+    /// Whether this fault changes the set of nodes or shards, or moves vaults.
     pub(crate) fn is_elastic(self) -> bool {
         let is_of_nodes = matches!(self, Kind::Join | Kind::Leave | Kind::Lose | Kind::Drain);
         is_of_nodes || matches!(self, Kind::Split | Kind::Merge | Kind::Move)
     }
 
-    /// True if it skews a clock. At most one of the three clocks may be wrong at a time.
+    /// Whether this fault skews a clock. At most one of the three clocks may be wrong at a time.
     pub(crate) fn affects_clocks(self) -> bool {
         matches!(self, Kind::ClockStep | Kind::RetriedStep)
     }

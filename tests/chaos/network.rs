@@ -110,7 +110,7 @@ impl Network {
     }
 }
 
-/// An address in the network between a node (2) and this process (1).
+/// Returns an address on the link to a node's namespace. Host 2 is the node, and host 1 is this process.
 fn address(node: usize, end: u8) -> IpAddr {
     Ipv4Addr::new(10, 77, u8::try_from(node).unwrap(), end).into()
 }

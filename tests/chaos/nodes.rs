@@ -48,7 +48,8 @@ const SETTINGS: [(&str, &str); 4] = [
 const ELASTIC_SETTINGS: [(&str, &str); 2] =
     [(PLANNER_SPEED_VARIABLE, "15"), ("LEDGER_NODE_LOST_TIMEOUT", "300s")];
 
-/// For disks that will be full: the store preallocates space for its log, and small buffers keep that small.
+/// Write buffer setting for tests that fill the disk. The store preallocates WAL space in proportion to the buffer
+/// size.
 const BUFFER: (&str, &str) = ("LEDGER_WRITE_BUFFER_SIZE", "2MiB");
 /// One cluster at a time, because the test machines are small.
 static CLUSTER_SLOTS: Semaphore = Semaphore::const_new(1);
@@ -87,7 +88,7 @@ pub(crate) struct Node {
 pub(crate) struct Nodes {
     pub(crate) nodes: Vec<Node>,
     network: Network,
-    /// One per node, or none. Dropped after the processes and before the directory.
+    /// The nodes' loop-mounted disks, if the test uses them. Dropped after the processes and before the directory.
     disks: Vec<Disk>,
     folder: TempDir,
     _slot: SemaphorePermit<'static>,

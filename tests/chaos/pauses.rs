@@ -20,7 +20,7 @@ pub(crate) type Span = (u64, u64);
 pub(crate) struct MoveSample {
     /// Time span of the move's last attempt, from request to response.
     pub(crate) span: Span,
-    /// The time from its record in `_system` to its completion, which excludes the preceding dry run.
+    /// Time from recording the move in `_system` until its completion. Excludes the preceding dry run.
     pub(crate) recorded: Duration,
     /// A fault was active during the move, or a node had not yet recovered.
     pub(crate) is_disturbed: bool,
@@ -83,7 +83,7 @@ struct Figures {
     disturbed_pauses: Vec<u64>,
     /// The total duration of each move without a fault.
     requests: Vec<u64>,
-    /// The duration of each such move from its record in `_system` onward.
+    /// The duration of each fault-free move, measured from when `_system` recorded it.
     records: Vec<u64>,
 }
 

@@ -105,7 +105,7 @@ async fn data_shards(client: &Client) -> Result<Vec<v1::OperatedShard>, String> 
     if shards.is_empty() { Err("no shard is listed".to_owned()) } else { Ok(shards) }
 }
 
-/// Two shards on the same nodes.
+/// Picks two shards whose replicas are on the same nodes.
 fn siblings(
     shards: &[v1::OperatedShard],
     random: &mut StdRng,

@@ -58,7 +58,7 @@ const ONE_FAULT: Duration = Duration::from_millis(1);
 /// delay the test.
 const FAULT_MAX: Duration = Duration::from_secs(1);
 /// TTL in seconds of the entities that the cluster removes by expiry.
-const LIFE_S: u64 = 2;
+const TTL_S: u64 = 2;
 /// Environment variable with the number of moves in the soak test.
 const COUNT_VARIABLE: &str = "LEDGER_HAND_OVERS";
 
@@ -134,7 +134,7 @@ impl Writer {
 
     async fn write(&self, key: &str, sequence: u64) -> Result<WriteAck, ClientError> {
         let expires_at = match self.contract {
-            Contract::Neither => unix_s() + LIFE_S,
+            Contract::Neither => unix_s() + TTL_S,
             _ => 0,
         };
         let (key, value) = (key.to_owned(), key.as_bytes().to_vec());
@@ -165,7 +165,7 @@ fn unix_s() -> u64 {
 async fn remove_expired(client: Client, recorder: Arc<Recorder>, vaults: Vec<VaultRef>) {
     while !recorder.is_stopped() {
         for &vault in &vaults {
-            // This may fail while nodes are down.
+            // The request may fail while nodes are down.
             if let Ok(removed) = client.remove_expired(RemovalScope::Vault(vault)).await {
                 recorder.count_many("entities removed by the cluster", removed.expired_count);
             }

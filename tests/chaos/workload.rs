@@ -34,7 +34,7 @@ pub(crate) const ATTEMPT_MAX: Duration = Duration::from_millis(900);
 /// Timeout of the final reads. They must succeed, however slow the machine's disk is.
 const LAST_READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// Short timeout for one client per vault, so that many of its writes have an unknown outcome.
-const IMPATIENT_MAX: Duration = Duration::from_millis(250);
+const SHORT_CALL_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// State that all clients of a round share.
 pub(crate) struct Load {
@@ -93,7 +93,7 @@ impl Load {
             let reply = sdk.read(vault, &key, Consistency::Linearizable).await;
             let reply = reply.map(|reply| reply.value).map_err(|error| error.to_string());
             if let Err(error) = &reply {
-                // One failure is enough, and the other reads would only time out as well.
+                // Stop at the first failure, because the remaining reads would time out as well.
                 self.recorder.violation(format!("after the faults {key} of {vault}: {error}"));
                 return;
             }
@@ -131,7 +131,7 @@ pub(crate) fn sdk_config(addresses: &[String], name: &str) -> ClientConfig {
     config
 }
 
-/// One client: one operation at a time.
+/// A workload client. It has at most one operation in flight.
 struct LoadClient {
     load: Arc<Load>,
     vault: VaultRef,
@@ -146,7 +146,7 @@ impl LoadClient {
     fn new(load: Arc<Load>, vault: VaultRef, number: u32, random: StdRng) -> LoadClient {
         let mut sdk = sdk_client(&load.addresses, &format!("load-{number}"));
         if number.is_multiple_of(CLIENTS_PER_VAULT) {
-            sdk = sdk.with_deadline(IMPATIENT_MAX);
+            sdk = sdk.with_deadline(SHORT_CALL_TIMEOUT);
         }
         let nodes = load.addresses.iter().map(|address| channel(address)).collect();
         LoadClient { load, vault, number, values: 0, random, sdk, nodes }

@@ -78,12 +78,18 @@ async fn assert_other_vaults_are_denied(line: &Line, other: VaultRef) {
     assert!(checked > 30, "{checked}");
 }
 
+/// A node whose store cannot be opened has no token, so this method takes a MAC keyed by the join secret instead. See
+/// `quorum_report_requires_join_secret`.
+pub(super) const CHECK_QUORUMS: &str = "/ledger.internal.v1.StoreReplacement/CheckQuorums";
+
 /// Asserts that node-to-node methods reject callers without node credentials.
 async fn assert_peer_methods_need_credentials(line: &Line) {
     let is_protected = |rpc: &&method::Rpc| {
         let peer = rpc.path.strip_prefix("/ledger.internal.v1.Peer/");
         let is_open = |one: &str| !one.starts_with("Lookup") && one != "Directory";
-        rpc.permission == Permission::Member && !peer.is_some_and(is_open)
+        rpc.permission == Permission::Member
+            && !peer.is_some_and(is_open)
+            && rpc.path != CHECK_QUORUMS
     };
     let protected: Vec<_> = method::ALL.iter().filter(is_protected).collect();
     assert!(protected.len() > 10, "{}", protected.len());

@@ -32,7 +32,7 @@ async fn element_bomb_is_rejected_before_decoding() {
     let honest = HonestClient::of(server.address(), vault);
     let attacker = Line::open_from(address, ELSEWHERE).await.unwrap();
     let before = peak_bytes(server);
-    // Repeated fields: operations, batches, keys and stream messages, and an unknown field.
+    // Each entry is a method and the number of the field to repeat. The last field number is unknown to the server.
     let bombs = [
         ("/ledger.v1.WriteService/Write", 5),
         ("/ledger.v1.WriteService/BatchWrite", 5),

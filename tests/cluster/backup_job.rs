@@ -23,7 +23,7 @@ if [ "$2" = create ]; then printf x >>"$3"; fi
 "#;
 
 /// Replaces `$(NAME)` as Kubernetes does: only names of variables that are defined before.
-fn expanded(text: &str, environment: &[(String, String)]) -> String {
+fn expand_variables(text: &str, environment: &[(String, String)]) -> String {
     let replace =
         |text: String, (name, value): &(String, String)| text.replace(&format!("$({name})"), value);
     environment.iter().fold(text.to_owned(), replace)
@@ -46,13 +46,14 @@ impl Job {
         let container = &pod["containers"][0];
         let mut environment: Vec<(String, String)> = Vec::new();
         for one in list(&container["env"]) {
-            let value = expanded(&text(&one["value"]), &environment);
+            let value = expand_variables(&text(&one["value"]), &environment);
             environment.push((text(&one["name"]), value));
         }
         let mount = text(&container["volumeMounts"][0]["mountPath"]);
         let place = volume.to_str().unwrap();
         let words = list(&container["command"]).iter().chain(list(&container["args"]));
-        let words = words.map(|word| expanded(&text(word), &environment).replace(&mount, place));
+        let words =
+            words.map(|word| expand_variables(&text(word), &environment).replace(&mount, place));
         let words: Vec<String> = words.collect();
         Job { volume, words, environment }
     }
@@ -85,7 +86,7 @@ impl Job {
     }
 
     /// Runs the job, which must succeed, and returns the name of the file that it created.
-    fn makes(&self, tool: &Tool) -> String {
+    fn run_successfully(&self, tool: &Tool) -> String {
         let before = self.files();
         let output = self.run(&tool.endpoints);
         assert!(output.status.success(), "{output:?}");
@@ -121,7 +122,7 @@ pub(super) fn nightly_job_keeps_newest_snapshots(tool: &Tool) {
     job.put("ledger-20010121T021700Z.tar.gz.a1B2c3.part");
     job.put("ledger-20010122T021700Z.tar.gz.bad");
     std::fs::create_dir(job.volume.join(".ledger-cli-killed")).unwrap();
-    let made = job.makes(tool);
+    let made = job.run_successfully(tool);
     let newest = old[old.len() + 1 - KEPT..].iter().cloned();
     let expected: BTreeSet<String> = newest.chain([made]).collect();
     assert_eq!(job.files(), expected);
@@ -129,7 +130,7 @@ pub(super) fn nightly_job_keeps_newest_snapshots(tool: &Tool) {
     // The new snapshot is kept even if files written with a wrong clock sort after it.
     let job = Job::new(tool.folder.join("nightly-late"));
     snapshots_of(2999, 20).iter().for_each(|name| job.put(name));
-    let made = job.makes(tool);
+    let made = job.run_successfully(tool);
     let files = job.files();
     assert!(files.len() == KEPT && files.contains(&made), "{files:?}");
 }

@@ -181,7 +181,7 @@ async fn vault_deleted_while_read_is_left_out(tool: &Tool, client: &Client, larg
 }
 
 /// Starts a restore, and kills the CLI as soon as `look` observes partial progress.
-async fn killed_halfway<T, F>(tool: &Tool, line: &str, mut look: impl FnMut() -> F) -> T
+async fn kill_restore_midway<T, F>(tool: &Tool, line: &str, mut look: impl FnMut() -> F) -> T
 where
     F: Future<Output = Option<T>>,
 {
@@ -219,7 +219,7 @@ async fn restore_single_vault_first(
 
 /// Kills the CLI while the vault with large values is partially restored.
 async fn kill_during_restore(tool: &Tool, client: &Client) {
-    let vault = killed_halfway(tool, "snapshot restore backups/all.tar.gz", || async {
+    let vault = kill_restore_midway(tool, "snapshot restore backups/all.tar.gz", || async {
         let vaults = client.vaults(None).await.unwrap();
         // Look for the vault with large values.
         let is_half_there = |one: &&ledger_client::Vault| {
@@ -244,7 +244,7 @@ async fn kill_during_restore_as_copy(
     expected: &BTreeMap<VaultRef, Held>,
 ) {
     let restore = "snapshot restore backups/all.tar.gz -n acme --as copy";
-    killed_halfway(tool, restore, || async {
+    kill_restore_midway(tool, restore, || async {
         let part = client.namespace_by_name("copy.part").await.ok()?;
         let vaults = client.vaults(Some(part.id)).await.unwrap();
         vaults.iter().any(|one| one.vault.vault.0 == 3 && one.height > 0).then_some(())
@@ -274,7 +274,7 @@ async fn kill_during_in_place_restore(
     let height = client.write(vault, (0..LARGE).map(wrong).collect()).await.unwrap().height;
     let restore = "snapshot restore backups/all.tar.gz -n acme --in-place --confirm";
     let restore = format!("{restore} {}", cluster_id(tool, restore));
-    killed_halfway(tool, &restore, || async {
+    kill_restore_midway(tool, &restore, || async {
         (client.tip(vault).await.unwrap().height > height + 1).then_some(())
     })
     .await;
@@ -417,7 +417,7 @@ fn assert_snapshot_tampering_is_detected(tool: &Tool, file: &Path) {
 }
 
 /// Simulates accidental changes after the snapshot.
-async fn mistakes(client: &Client, vault: VaultRef) {
+async fn make_accidental_changes(client: &Client, vault: VaultRef) {
     let (mut first, mut second) = (Vec::new(), Vec::new());
     for round in 0..20 {
         first.push(revoke("doc:all", &format!("user:{round}")));
@@ -501,7 +501,7 @@ async fn restore_reverts_mistakes_in_live_cluster() {
     nightly_job_sets_corrupt_snapshot_aside(&tool);
 
     let expected = held(&client, vault, None).await;
-    mistakes(&client, vault).await;
+    make_accidental_changes(&client, vault).await;
     tool.rejects(&format!("snapshot restore {SNAPSHOT}"), 1, &["--in-place", "acme"]);
     restore_namespace_as_copy(&tool, &client, &expected).await;
     restore_vault_as_copy(&tool, &client, &expected).await;

@@ -60,7 +60,7 @@ struct Victim {
 }
 
 /// Forged messages to a replica from a sender outside its shard. Half of them impersonate `member`.
-fn lies(victim: Victim, member: u64) -> Vec<internal::GroupMessage> {
+fn forged_messages(victim: Victim, member: u64) -> Vec<internal::GroupMessage> {
     let Victim { replica_id, term, last_index } = victim;
     let poison = |kind, term| RaftEntry { kind, term, index: last_index + 1, data: vec![0xFF; 9] };
     let append = |kind, term| RaftMessage {
@@ -144,7 +144,7 @@ async fn forged_raft_messages_from_non_member_are_rejected() {
     let mut streams = Vec::new();
     for (number, address) in cluster.addresses().iter().enumerate() {
         let member = victims[(number + 1) % victims.len()].replica_id;
-        let lies = lies(victims[number], member);
+        let lies = forged_messages(victims[number], member);
         streams.push(speak(&attacker, address, lies).await);
     }
     for (number, server) in cluster.servers.iter().enumerate() {
@@ -200,9 +200,9 @@ mod wire {
     }
 
     #[derive(Clone, Default)]
-    struct Cable(Arc<Mutex<Option<Corruption>>>);
+    struct CorruptingProxy(Arc<Mutex<Option<Corruption>>>);
 
-    impl Cable {
+    impl CorruptingProxy {
         /// Starts the proxy in front of `address` and returns the proxy's address.
         async fn before(&self, address: String) -> String {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -215,7 +215,7 @@ mod wire {
                     far.set_nodelay(true).unwrap();
                     let (near, far) = (near.into_split(), far.into_split());
                     tokio::spawn(cable.clone().carry(near.0, far.1));
-                    tokio::spawn(Cable::default().carry(far.0, near.1));
+                    tokio::spawn(CorruptingProxy::default().carry(far.0, near.1));
                 }
             });
             local
@@ -243,10 +243,10 @@ mod wire {
     }
 
     /// A cluster in which the near node reaches each peer through a corrupting proxy.
-    async fn cabled() -> (Cluster, [Cable; 2], Vec<VaultRef>) {
+    async fn proxied_cluster() -> (Cluster, [CorruptingProxy; 2], Vec<VaultRef>) {
         let mut cluster = Cluster::start(3).await;
         let vaults = cluster.vaults("cable", VAULTS).await;
-        let cables = [Cable::default(), Cable::default()];
+        let cables = [CorruptingProxy::default(), CorruptingProxy::default()];
         let mut dialled = Vec::new();
         for (address, cable) in cluster.addresses().into_iter().skip(NEAR + 1).zip(&cables) {
             dialled.push(format!("{address}={}", cable.before(address.clone()).await));
@@ -259,7 +259,7 @@ mod wire {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn corrupted_raft_message_is_detected_and_resent() {
-        let (cluster, cables, vaults) = cabled().await;
+        let (cluster, cables, vaults) = proxied_cluster().await;
         let near = cluster.node(NEAR);
         let vault =
             cluster.find_led(&vaults, |leader| leader == NEAR).await.expect("it leads some");
@@ -294,7 +294,7 @@ mod wire {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn corrupted_forwarded_request_is_never_written() {
-        let (cluster, cables, vaults) = cabled().await;
+        let (cluster, cables, vaults) = proxied_cluster().await;
         let near = cluster.node(NEAR);
         let vault = cluster.find_led(&vaults, |leader| leader != NEAR).await.expect("others lead");
         let value = b"a value that a bad cable changes on its way to the leader";

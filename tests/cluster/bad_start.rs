@@ -67,11 +67,11 @@ async fn data_directory_is_bound_to_one_process_and_name() {
 
     let identity = cluster.servers[0].spec().data_dir.join("ledger.identity");
     let written = std::fs::read_to_string(&identity).unwrap();
-    let newer = written.replacen(" 1 ", " 2 ", 1);
+    let newer = written.replacen(" 2 ", " 3 ", 1);
     assert_ne!(newer, written, "{written}");
     std::fs::write(&identity, newer).unwrap();
     let output = startup_error(cluster.servers[0].spec().clone()).await;
-    assert!(output.contains("format version 2") && output.contains("only up to 1"), "{output}");
+    assert!(output.contains("format version 3") && output.contains("only up to 2"), "{output}");
     std::fs::write(&identity, written).unwrap();
     cluster.resume(0).await;
     assert_eq!(cluster.node(0).read(vault, "still").await.unwrap().unwrap(), b"here");

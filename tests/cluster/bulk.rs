@@ -22,7 +22,7 @@ async fn contents(client: &Client, vault: VaultRef) -> Held {
     unversioned(&held(client, vault, None).await)
 }
 
-fn many() -> impl Iterator<Item = Relationship> {
+fn many_relationships() -> impl Iterator<Item = Relationship> {
     (0..MANY).map(|number| Relationship {
         resource: format!("document:{}", number / 7),
         relation: "viewer".to_owned(),
@@ -32,25 +32,25 @@ fn many() -> impl Iterator<Item = Relationship> {
 
 fn many_as_csv() -> String {
     let mut text = String::from("resource,relation,subject\n");
-    for Relationship { resource, relation, subject } in many() {
+    for Relationship { resource, relation, subject } in many_relationships() {
         writeln!(text, "{resource},{relation},{subject}").unwrap();
     }
     text
 }
 
-struct Bench {
+struct BulkFixture {
     cluster: Cluster,
     client: Client,
     tool: Tool,
     vaults: Vec<VaultRef>,
 }
 
-impl Bench {
-    async fn start(vaults: usize) -> Bench {
+impl BulkFixture {
+    async fn start(vaults: usize) -> BulkFixture {
         let cluster = Cluster::start_with(3, &[("LEDGER_SHARDS", "1")]).await;
         let vaults = cluster.vaults("bulk", vaults).await;
         let (client, tool) = (cluster.client().await, Tool::of(&cluster));
-        Bench { cluster, client, tool, vaults }
+        BulkFixture { cluster, client, tool, vaults }
     }
 
     fn write(&self, name: &str, text: &str) {
@@ -87,7 +87,7 @@ fn start(command: &mut Command) -> Child {
 }
 
 /// An exported vault can be imported again, in both formats.
-async fn round_trip(bench: &Bench) {
+async fn round_trip(bench: &BulkFixture) {
     let mut text = String::new();
     for number in 0..1_500 {
         writeln!(text, "{{\"key\":\"k/{number}\",\"value\":\"text {number}\"}}").unwrap();
@@ -122,7 +122,7 @@ async fn round_trip(bench: &Bench) {
 }
 
 /// Every bad line is reported with its number and field, and no good one is lost.
-async fn bad_lines_are_reported(bench: &Bench) {
+async fn bad_lines_are_reported(bench: &BulkFixture) {
     bench.write("bad.csv", "a,r,u:1\na,,2\na,r\na,r,3\n");
     for line in ["import -n 1 bad.csv --dry-run".to_owned(), bench.line("import", 3, "bad.csv")] {
         let output = bench.tool.fails(&line, 1);
@@ -147,7 +147,7 @@ async fn export_of(
 }
 
 /// An export reads a single height despite concurrent writes, and can be resumed on another node.
-async fn export_reads_a_single_height(bench: &Bench) {
+async fn export_reads_a_single_height(bench: &BulkFixture) {
     let vault = bench.vaults[4];
     let node = bench.cluster.node(0);
     for part in 0..3 {
@@ -166,7 +166,7 @@ async fn export_reads_a_single_height(bench: &Bench) {
     node.write(vault, change).await;
     chunks.push(stream.message().await.unwrap().unwrap());
     drop(stream);
-    // The rest comes from another node, which may be lagging.
+    // Resume the export on another node, which may be lagging.
     let cursor = chunks[1].cursor.clone();
     let rest = v1::ExportBulkRequest { cursor, ..request.clone() };
     let mut stream = export_of(&bench.cluster.node(1), rest).await;
@@ -201,7 +201,7 @@ async fn export_reads_a_single_height(bench: &Bench) {
 }
 
 /// Invalid import streams are rejected.
-async fn imports_are_checked(bench: &Bench) {
+async fn imports_are_checked(bench: &BulkFixture) {
     use v1::import_bulk_request::Message::{Begin, Chunk};
     let begin = v1::ImportBegin { client_id: client_id("checked"), ..about(bench.vaults[5]) };
     let chunk = |number, subject: &str| {
@@ -249,7 +249,7 @@ async fn imports_are_checked(bench: &Bench) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn export_and_import_preserve_vault_contents() {
-    let bench = Bench::start(6).await;
+    let bench = BulkFixture::start(6).await;
     round_trip(&bench).await;
     bad_lines_are_reported(&bench).await;
     export_reads_a_single_height(&bench).await;
@@ -259,8 +259,8 @@ async fn export_and_import_preserve_vault_contents() {
 /// An import writes every item exactly once, even if the CLI or the leader is killed.
 #[tokio::test(flavor = "multi_thread")]
 async fn import_survives_cli_and_leader_kill() {
-    let mut bench = Bench::start(2).await;
-    let wanted: BTreeSet<_> = many().collect();
+    let mut bench = BulkFixture::start(2).await;
+    let wanted: BTreeSet<_> = many_relationships().collect();
     bench.write("many.csv", &many_as_csv());
     let line = bench.line("import", 0, &format!("many.csv --chunk-items {CHUNK_ITEMS}"));
     for height in [rand::random_range(1..4), 6] {
@@ -297,9 +297,9 @@ async fn import_survives_cli_and_leader_kill() {
 /// Resuming an import with another file is detected.
 #[tokio::test(flavor = "multi_thread")]
 async fn import_resume_rejects_changed_file() {
-    let bench = Bench::start(1).await;
+    let bench = BulkFixture::start(1).await;
     bench.write("many.csv", &many_as_csv());
-    // Small chunks, so that it takes a while.
+    // Use small chunks, so that the import runs long enough to be interrupted.
     let line = bench.line("import", 0, "many.csv --chunk-items 20");
     let mut killed = start(&mut bench.tool.command(&line));
     bench.wait_height(0, 1).await;

@@ -14,7 +14,7 @@ use super::load::Load;
 
 /// The entities of a vault, including expired ones that are not removed yet.
 async fn entities(node: &Node, vault: VaultRef) -> BTreeMap<String, Vec<u8>> {
-    // Retried, because the leader was just killed.
+    // The read is retried, because the leader was just killed.
     eventually("the entities are listed", async || listed(node, vault).await).await
 }
 
@@ -77,7 +77,7 @@ async fn change_watch_reproduces_vault_across_node_kills() {
         cluster.resume(victim).await;
     }
     load.finish().await;
-    // Large enough for several responses, in one block.
+    // Write one block that is large enough to span several responses.
     let value = vec![9; 300_000];
     let large = (0..12).map(|number| set(&format!("large/{number}"), &value)).collect();
     let success = cluster.node(1).write(vault, large).await;
@@ -128,7 +128,7 @@ async fn change_watch_rejects_invalid_requests() {
         v1::WatchChangesRequest { vault_id: Some(v1::VaultId { id: 99 }), ..good.clone() };
     let rejected = cluster.node(0).ledger().watch_changes(nowhere).await;
     assert_rejected(rejected, Code::NotFound, "VAULT_NOT_FOUND");
-    // Without a height it starts after the tip.
+    // A watch without a start height begins after the tip.
     cluster.node(0).put(vault, "before", b"1").await.unwrap();
     let mut stream = cluster.node(0).ledger().watch_changes(good).await.unwrap().into_inner();
     let height = cluster.node(0).put(vault, "after", b"1").await.unwrap();
@@ -316,7 +316,7 @@ async fn force_gc_removes_expired_entities_in_scope() {
     assert_eq!((found(other).await, found(own).await), (left.clone(), left.clone()));
     node.admin().delete_vault(naming(vaults[5])).await.unwrap();
     let reported = force_gc(&cluster.node(1), v1::ForceGcRequest::default()).await;
-    // Five plus one vaults, and the entities of the two namespaces.
+    // The eight scanned vaults are six data vaults and the entity vaults of the two namespaces.
     assert_eq!((reported.expired_count, reported.vaults_scanned), (2 * COUNT, 8));
     assert_eq!(found(vaults[4]).await, left);
     assert_rejected(

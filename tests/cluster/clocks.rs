@@ -24,7 +24,7 @@ pub(crate) async fn wait_leading(node: &Node, some: bool) {
 }
 
 /// The HTTP status of the readiness probe, and its line about the clock.
-async fn probed(cluster: &Cluster, number: usize) -> (u16, String) {
+async fn probe_readiness(cluster: &Cluster, number: usize) -> (u16, String) {
     let (code, text) = cluster.servers[number].http_get("/readyz?verbose").await.unwrap();
     (code, text.lines().find(|line| line.contains("clock")).unwrap_or_default().to_owned())
 }
@@ -64,7 +64,8 @@ async fn clock_skew_removes_leadership_until_corrected() {
 
     points.set(&format!("clock::wall_step_ms=return({STEP_MS})\n")).await;
     let is_reported = |(code, line): &(u16, String)| *code == 503 && line.contains("skewed");
-    until("the node reports its clock skew", || probed(&cluster, VICTIM), is_reported).await;
+    until("the node reports its clock skew", || probe_readiness(&cluster, VICTIM), is_reported)
+        .await;
     wait_leading(&victim, false).await;
     assert_eq!(cluster.metric(VICTIM, "ledger_clock_skew_exceeded").await, 1.0);
     let text = cluster.metrics(VICTIM).await;
@@ -73,13 +74,13 @@ async fn clock_skew_removes_leadership_until_corrected() {
         skews.map(|line| line.rsplit(' ').next().unwrap().parse().unwrap()).collect();
     let step = STEP_MS as f64 / 1e3;
     assert!(skews.len() == 2 && skews.iter().all(|skew| (skew + step).abs() < 60.0), "{skews:?}");
-    // The other nodes know that their clocks are right and continue, also for requests through the victim.
+    // The other nodes have correct clocks and keep serving, including requests that the skewed node forwards.
     for number in [1, 2] {
-        let (code, line) = probed(&cluster, number).await;
+        let (code, line) = probe_readiness(&cluster, number).await;
         assert_eq!(code, 200, "{line}");
         assert_eq!(cluster.metric(number, "ledger_clock_skew_exceeded").await, 0.0);
     }
-    // A vault without earlier writes gets no time from the future.
+    // The first block of a new vault must not get a timestamp from the skewed clock.
     let fresh = cluster.vaults("clocks-fresh", 8).await;
     for vault in &fresh {
         let mut request = write_request(*vault, vec![set("key", b"1")]);
@@ -88,13 +89,19 @@ async fn clock_skew_removes_leadership_until_corrected() {
         let time = success.block_header.unwrap().timestamp.unwrap().seconds;
         assert!((time - now_seconds().cast_signed()).abs() < 60, "a block of {time}");
     }
-    // It may have been elected while both others were stalled, and leads such a shard until it retries the transfer.
+    // The skewed node may have won an election while both peers were stalled. It leads that shard until it retries the
+    // leadership transfer.
     wait_leading(&victim, false).await;
     points.set(&format!("clock::wall_step_ms=return({})\n", -2 * STEP_MS)).await;
     assert_skewed_node_still_reports(&cluster).await;
 
     points.set("").await;
-    until("the node is ready again", || probed(&cluster, VICTIM), |(code, _)| *code == 200).await;
+    until(
+        "the node is ready again",
+        || probe_readiness(&cluster, VICTIM),
+        |(code, _)| *code == 200,
+    )
+    .await;
     wait_leading(&victim, true).await;
     other.put(vaults[0], "after", b"1").await.unwrap();
     assert_eq!(cluster.metric(VICTIM, "ledger_clock_skew_exceeded").await, 0.0);

@@ -23,7 +23,7 @@ impl Tool {
         Tool::at(&cluster.directory("tool"), cluster)
     }
 
-    /// Like `of`, with `folder` as the working directory.
+    /// Creates a CLI runner for the cluster, with `folder` as the working directory.
     pub(super) fn at(folder: &Path, cluster: &Cluster) -> Tool {
         Tool { folder: folder.to_owned(), endpoints: cluster.addresses().join(",") }
     }

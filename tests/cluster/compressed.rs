@@ -20,7 +20,7 @@ async fn gzip_requests_are_accepted_and_bombs_rejected() {
     let cluster = Cluster::start(1).await;
     let vault = cluster.vaults("packed", 1).await[0];
     let (node, server) = (cluster.node(0), &cluster.servers[0]);
-    // Compresses well, so the request is far smaller on the wire.
+    // The value compresses well, so the request is far smaller on the wire.
     let value = vec![7; 900_000];
     let request = write_request(vault, vec![set("packed", &value)]);
     let mut writes = WriteServiceClient::new(node.channel.clone()).send_compressed(Gzip);

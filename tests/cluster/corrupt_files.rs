@@ -35,7 +35,7 @@ async fn write(client: &Client, vault: VaultRef, key: u64, value: Vec<u8>) {
 /// A cluster in which each data shard has a vault whose rows are in table files.
 async fn written(settings: &[(&str, &str)], shards: usize) -> (Cluster, Client, Vec<VaultRef>) {
     let mut cluster = Cluster::start_with(3, settings).await;
-    // Takes effect with the restart below, so that quorum checks are authenticated.
+    // The setting takes effect with the restart below, so that quorum checks are authenticated.
     let folder = cluster.directory("secret");
     cluster.servers.iter_mut().for_each(|server| set_join_secret(&folder, server.spec_mut()));
     let client = cluster.client().await;
@@ -242,7 +242,7 @@ async fn quorum_report_requires_join_secret() {
     eventually("the peer reports", async || request(Some(secret.clone())).await).await;
     for wrong in [None, JoinSecret::parse(b"the secret of another cluster")] {
         let status = request(wrong).await.unwrap_err();
-        assert!(status.message().contains("not made with the join secret"), "{status}");
+        assert!(status.message().contains("failed verification with the join secret"), "{status}");
     }
 }
 
@@ -252,7 +252,7 @@ fn logged(server: &Server, words: &str) -> usize {
 }
 
 /// How many times a server has logged resource exhaustion.
-fn shortages(server: &Server) -> usize {
+fn exhaustion_log_count(server: &Server) -> usize {
     logged(server, "retrying read")
 }
 
@@ -263,12 +263,12 @@ async fn descriptor_exhaustion_stalls_shards_without_marking_corruption() {
     let points = Points::of(&mut cluster, 0).await;
     let process = cluster.servers[0].process_id();
     for key in 0..3 {
-        let before = shortages(&cluster.servers[0]);
+        let before = exhaustion_log_count(&cluster.servers[0]);
         points.set("store::shortage=return").await;
         for &vault in &vaults {
             write(&client, vault, key, b"short".to_vec()).await;
         }
-        let count = async || shortages(&cluster.servers[0]);
+        let count = async || exhaustion_log_count(&cluster.servers[0]);
         until("its shards wait", count, |count| *count > before).await;
         points.set("").await;
         assert_alike(&cluster, &vaults).await;
@@ -277,9 +277,9 @@ async fn descriptor_exhaustion_stalls_shards_without_marking_corruption() {
     // If only one column family is unreadable, the node must not treat its rows as absent.
     cluster.servers[0].kill();
     points.write("store::shortage=return(vaults)");
-    let before = shortages(&cluster.servers[0]);
+    let before = exhaustion_log_count(&cluster.servers[0]);
     cluster.servers[0].resume().unwrap();
-    let count = async || shortages(&cluster.servers[0]);
+    let count = async || exhaustion_log_count(&cluster.servers[0]);
     until("its shards wait", count, |count| *count > before).await;
     points.set("").await;
     cluster.servers[0].wait_ready(READY_TIMEOUT).await.unwrap();

@@ -109,14 +109,14 @@ async fn checkpoint_of_busy_vault_is_signed_without_retry() {
     load.finish().await;
 }
 
-async fn proved(reader: &Client, vault: VaultRef) -> Result<usize, ClientError> {
+async fn verified_signer_count(reader: &Client, vault: VaultRef) -> Result<usize, ClientError> {
     let keys = [StateKey::entity("key")];
     let reply = reader.verified_get(vault, &keys, VerifiedOptions::linearizable()).await?;
     Ok(reply.proved.block.counted.keys)
 }
 
-async fn proved_with_retry(reader: &Client, vault: VaultRef) -> usize {
-    eventually("a verified response", async || proved(reader, vault).await).await
+async fn verified_signer_count_with_retry(reader: &Client, vault: VaultRef) -> usize {
+    eventually("a verified response", async || verified_signer_count(reader, vault).await).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -128,7 +128,7 @@ async fn checkpoint_threshold_all_requires_every_voter() {
     cluster.node(0).put_with_retry(vault, "key", b"all there").await;
     let reader = client(cluster.addresses(), &cluster.directory("strict")).await;
     let reader = reader.with_deadline(Duration::from_secs(4));
-    assert_eq!(proved_with_retry(&reader, vault).await, 3);
+    assert_eq!(verified_signer_count_with_retry(&reader, vault).await, 3);
 
     // With this bundle, a checkpoint that lacks one of the three cosignatures is invalid.
     let note = fresh_note(&cluster.node(0), vault).await;
@@ -151,11 +151,11 @@ async fn checkpoint_threshold_all_requires_every_voter() {
     let is_rejected = |reply: &Result<_, Status>| reply.as_ref().is_err_and(|e| why(e) == expected);
     until("a rejection", query, is_rejected).await.unwrap_err();
     // The client retries until its deadline and then fails.
-    let error = proved(&reader, vault).await.unwrap_err();
+    let error = verified_signer_count(&reader, vault).await.unwrap_err();
     assert!(matches!(error, ClientError::DeadlineExceeded { .. }), "{error:?}");
     assert_eq!(error.reason(), Some(&ClientReason::NotCosigned), "{error:?}");
     cluster.resume(2).await;
-    assert_eq!(proved_with_retry(&reader, vault).await, 3);
+    assert_eq!(verified_signer_count_with_retry(&reader, vault).await, 3);
 }
 
 /// A cosign request to node 0, sent as node 1.

@@ -6,7 +6,7 @@ use super::harness::*;
 use super::load::{Load, assert_held};
 use super::recovery_crashes::POINTS;
 
-/// The steps, in the order of a batch.
+/// The crash points, in the order in which a batch passes them.
 const STEPS: [&str; 9] = [
     "crash::send",
     "crash::sent",
@@ -33,7 +33,7 @@ async fn crash_at_any_step_loses_no_acknowledged_write() {
     let mut load = Load::start(&client, &vaults, 2);
     load.wait_more(5).await;
     for (number, step) in STEPS.iter().enumerate() {
-        // Each step once after the node has led some shards for a while, and once right after a start.
+        // Crash at each step twice: after the node has run for a while, and right after it starts.
         for time in [400, 3] {
             let victim = number % 3;
             let server = &mut cluster.servers[victim];

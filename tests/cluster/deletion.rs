@@ -237,7 +237,7 @@ async fn deleted_vault_is_rejected_by_node_with_stale_metadata() {
     for &vault in &deleted {
         assert_gone(node.put(vault, "b", b"1").await, "VAULT_DELETED");
         assert_gone(node.read(vault, "a").await, "VAULT_DELETED");
-        // Its own replica knows it once it has applied the deletion.
+        // The stale node rejects local reads once its replica of the vault has applied the deletion.
         let (key, consistency) = ("a".to_owned(), Eventual.into());
         let request = v1::ReadRequest { key, consistency, ..about(vault) };
         let what = "the node with stale metadata rejects local reads";

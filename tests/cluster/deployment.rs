@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::pods::manifest::Manifest;
 
 /// Settings that operators rely on, with their defaults.
-const PROMISED: [(&str, &str); 7] = [
+const DOCUMENTED_DEFAULTS: [(&str, &str); 7] = [
     ("LEDGER_LISTEN_ADDR", "0.0.0.0:50051"),
     ("LEDGER_HTTP_ADDR", "0.0.0.0:9090"),
     ("LEDGER_DATA_DIR", "/data"),
@@ -35,7 +35,7 @@ fn settings(environment: &[(&str, &str)]) -> BTreeMap<String, Value> {
 #[test]
 fn settings_have_documented_defaults() {
     let settings = settings(&[]);
-    for (name, default) in PROMISED {
+    for (name, default) in DOCUMENTED_DEFAULTS {
         let row = settings.get(name).unwrap_or_else(|| panic!("{name} is not a setting"));
         assert_eq!((&row["default"], &row["value"]), (&default.into(), &default.into()), "{name}");
         assert_eq!(row["origin"], "default");

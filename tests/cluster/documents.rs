@@ -14,7 +14,7 @@ use super::harness::*;
 use super::tutorial::TUTORIAL;
 
 /// Commands that need more nodes, another cluster or interactive confirmation, with the tests that run them.
-const ELSEWHERE: [(&str, &str); 20] = [
+const TESTED_ELSEWHERE: [(&str, &str); 20] = [
     ("ledger-admin access enable --tls certs/admin", "authorization_enforces_grants"),
     ("ledger-admin access whoami --tls certs/writer", "authorization_enforces_grants"),
     (
@@ -144,7 +144,7 @@ fn run_all(shell: &Shell, cluster: &Cluster) -> usize {
         let placeholders = [&here[..], &COMMAND_PLACEHOLDERS].concat();
         let is_complete = line.text.starts_with("ledger config")
             || command_of(&line.words(&placeholders)).is_ok();
-        if let Some((_, test)) = ELSEWHERE.iter().find(|(text, _)| *text == line.text) {
+        if let Some((_, test)) = TESTED_ELSEWHERE.iter().find(|(text, _)| *text == line.text) {
             assert!(has_test(test, &line.text), "{}: {test} does not run it", line.place);
             continue;
         }

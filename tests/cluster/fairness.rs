@@ -55,7 +55,7 @@ async fn watches_and_streams_are_limited_per_client() {
     for _ in 0..watches_max {
         watches.push(node.reads().watch_blocks(blocks).await.unwrap());
     }
-    // Another connection is still the same client.
+    // The limit is per client, so a second connection does not raise it.
     let again = cluster.node(0);
     let rejected = again.reads().watch_blocks(blocks).await.unwrap_err();
     assert_limited(&rejected, "TOO_MANY_WATCHES", "watches_per_client_max", watches_max);
@@ -95,7 +95,7 @@ async fn reflection(
 }
 
 /// A request that claims to be forwarded by a node.
-fn posing<T>(message: T, pass: &str) -> Request<T> {
+fn posing_as_node<T>(message: T, pass: &str) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("ledger-forwarded", AsciiMetadataValue::from_static("1"));
     request.metadata_mut().insert("ledger-forwarded-by", pass.parse().unwrap());
@@ -115,9 +115,9 @@ async fn client_posing_as_node_is_rate_limited() {
     let made_up = forged_token();
     for pass in ["1", "1.1.1.x", made_up.as_str()] {
         let mut rejected = None;
-        // Far more than one second's quota, sent in less than the time that it would take.
+        // Send far more than one second's quota, faster than the quota refills.
         for number in 0..1000 {
-            if let Err(status) = node.writes().write(posing(write(number), pass)).await {
+            if let Err(status) = node.writes().write(posing_as_node(write(number), pass)).await {
                 rejected = Some(status);
                 break;
             }
@@ -166,7 +166,7 @@ async fn cosign_requests_for_missing_vaults_leave_no_state() {
     let mut requests =
         request_cosignatures_for_missing_vaults(&cluster.node(0), &pass, 500).await.unwrap();
     while let Some(reply) = requests.join_next().await {
-        // Whichever way it is rejected, the request leaves no state behind.
+        // A rejected cosign request must leave no state behind, whatever the reason for the rejection.
         if let Ok(reply) = reply.unwrap() {
             assert!(matches!(reply.into_inner().reply, Some(Reply::Rejection(_))));
         }
@@ -190,20 +190,20 @@ impl Writer<'_> {
         request
     }
 
-    fn numbered(&self, sequence: u64) -> v1::WriteRequest {
+    fn sequenced_request(&self, sequence: u64) -> v1::WriteRequest {
         let value = self.secret.unwrap_or("none").as_bytes();
         sequenced_write(self.vault, self.id, sequence, set(&sequence.to_string(), value))
     }
 
     async fn write(&self, node: &Node, sequence: u64) -> Result<(), Status> {
-        let reply = node.writes().write(self.show(self.numbered(sequence))).await?;
+        let reply = node.writes().write(self.show(self.sequenced_request(sequence))).await?;
         let result = reply.into_inner().result;
         assert!(matches!(result, Some(Written::Success(_))), "{result:?}");
         Ok(())
     }
 
     async fn stream(&self, node: &Node, sequence: u64) -> Streamed {
-        let write = Some(self.numbered(sequence));
+        let write = Some(self.sequenced_request(sequence));
         let one = v1::WriteStreamRequest { correlation_id: 1, timeout_ms: 0, write };
         let stream = node.ledger().write_stream(self.show(tokio_stream::once(one))).await.unwrap();
         stream.into_inner().message().await.unwrap().unwrap().result.unwrap()
@@ -223,7 +223,7 @@ async fn client_secret_protects_sequence_from_other_clients() {
     let owner = Writer { vault, id: &id, secret: Some("of the engine alone") };
     let outsiders = [None, Some("something else"), Some(id.as_str())];
     let (code, reason) = (Code::PermissionDenied, "WRONG_CLIENT_SECRET");
-    // Through the leader and through nodes that forward the requests.
+    // Send the requests both to the leader and to nodes that forward them.
     for (node, sequence) in cluster.nodes().iter().zip([1, 4, 7]) {
         owner.write(node, sequence).await.unwrap();
         for secret in outsiders {
@@ -380,7 +380,7 @@ mod held {
         let mut sequence = 0;
         while begun.elapsed() < Duration::from_secs(1) {
             sequence += 1;
-            let write = Some(writer.numbered(sequence));
+            let write = Some(writer.sequenced_request(sequence));
             let one = v1::WriteStreamRequest { correlation_id: sequence, timeout_ms: 0, write };
             requests.send(one).await.unwrap();
             assert_eq!(busy.message().await.unwrap().unwrap().correlation_id, sequence);

@@ -110,7 +110,7 @@ fn imports_store_what_they_report(tool: &Tool) {
         "echo $row >row; cli import /dev/stdin --format csv <row",
         "mkfifo rows.csv; echo $row >rows.csv & cli import rows.csv",
         "printf '%s\\nbad\\n' $row | cli import - --format csv --skip-bad",
-        // The same name with other content is another import.
+        // Reusing an import name with different content starts a new import.
         "echo $row | cli import - --format csv --name load",
         "echo $row | cli import - --format csv --name load",
     ];

@@ -22,7 +22,7 @@ use super::vaults::leaders_are_spread;
 /// More vaults than shards, so that each node leads the shard of some.
 const VAULTS: usize = 9;
 /// The node that forwards requests.
-const NEAR: usize = 0;
+const FORWARDER: usize = 0;
 const TRACE: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 const TRACE_STATE: &str = "vendor=t61rcWkgMzE,other=1";
 /// Header that identifies a request on arrival.
@@ -99,35 +99,35 @@ impl Service<http::Request<Body>> for Recorder {
 }
 
 /// A cluster in which one node reaches the others through recorders.
-struct Bench {
+struct ForwardingFixture {
     cluster: Cluster,
     arrived: Arc<Mutex<Vec<ForwardedRequest>>>,
     vaults: Vec<VaultRef>,
 }
 
-impl Bench {
-    async fn start() -> Bench {
+impl ForwardingFixture {
+    async fn start() -> ForwardingFixture {
         let mut cluster = Cluster::start(3).await;
         let vaults = cluster.vaults("forwarding", VAULTS).await;
         let arrived = Arc::new(Mutex::new(Vec::new()));
         let mut dialled = Vec::new();
-        for address in cluster.addresses().into_iter().skip(NEAR + 1) {
+        for address in cluster.addresses().into_iter().skip(FORWARDER + 1) {
             let recorder = Recorder::before(&address, arrived.clone()).await;
             dialled.push(format!("{address}={recorder}"));
         }
-        cluster.redirect(NEAR, &dialled).await;
+        cluster.redirect(FORWARDER, &dialled).await;
         // Leaders do not move once they are balanced.
         leaders_are_spread(&cluster.nodes()).await;
-        Bench { cluster, arrived, vaults }
+        ForwardingFixture { cluster, arrived, vaults }
     }
 
     fn near(&self) -> Node {
-        self.cluster.node(NEAR)
+        self.cluster.node(FORWARDER)
     }
 
     /// A vault that another node leads.
     async fn vault(&self) -> VaultRef {
-        let led = self.cluster.find_led(&self.vaults, |leader| leader != NEAR).await;
+        let led = self.cluster.find_led(&self.vaults, |leader| leader != FORWARDER).await;
         led.expect("one node leads everything")
     }
 
@@ -145,7 +145,7 @@ impl Bench {
 }
 
 /// A request with an ID, a trace context, and a header that is meant for this connection only.
-fn traced<T>(name: &str, message: T, timeout: Option<Duration>) -> Request<T> {
+fn traced_request<T>(name: &str, message: T, timeout: Option<Duration>) -> Request<T> {
     let mut request = Request::new(message);
     let metadata = request.metadata_mut();
     metadata.insert("traceparent", TRACE.parse().unwrap());
@@ -178,12 +178,12 @@ fn assert_within(arrived: &ForwardedRequest, most: Duration) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forwarded_request_keeps_trace_context_and_deadline() {
-    let bench = Bench::start().await;
+    let bench = ForwardingFixture::start().await;
     let (node, time) = (bench.near(), Duration::from_secs(7));
     let vault = bench.vault().await;
 
     let write = write_request(vault, vec![set("traced", b"1")]);
-    node.writes().write(traced("write", write.clone(), Some(time))).await.unwrap();
+    node.writes().write(traced_request("write", write.clone(), Some(time))).await.unwrap();
     let arrived = bench.arrived("write", "/ledger.v1.WriteService/Write").await;
     assert_traced(&arrived);
     assert_within(&arrived, time);
@@ -193,19 +193,19 @@ async fn forwarded_request_keeps_trace_context_and_deadline() {
         consistency: v1::ReadConsistency::Linearizable.into(),
         ..about(vault)
     };
-    let reply = node.reads().read(traced("read", read.clone(), Some(time))).await.unwrap();
+    let reply = node.reads().read(traced_request("read", read.clone(), Some(time))).await.unwrap();
     assert_eq!(reply.into_inner().value.as_deref(), Some(&b"1"[..]));
     let arrived = bench.arrived("read", "/ledger.v1.ReadService/Read").await;
     assert_traced(&arrived);
     assert_within(&arrived, time);
     // Without a deadline the server's default applies; forwarding does not extend it.
-    node.reads().read(traced("timeless read", read, None)).await.unwrap();
+    node.reads().read(traced_request("timeless read", read, None)).await.unwrap();
     let arrived = bench.arrived("timeless read", "/ledger.v1.ReadService/Read").await;
     assert_within(&arrived, Duration::from_secs(10));
 
     let keys = entity_keys(["traced"]);
     let get = v1::VerifiedGetRequest { keys, ..about(vault) };
-    node.ledger().verified_get(traced("verified get", get, Some(time))).await.unwrap();
+    node.ledger().verified_get(traced_request("verified get", get, Some(time))).await.unwrap();
     let arrived = bench.arrived("verified get", "/ledger.v1.Ledger/VerifiedGet").await;
     assert_traced(&arrived);
     assert_within(&arrived, time);
@@ -213,7 +213,7 @@ async fn forwarded_request_keeps_trace_context_and_deadline() {
     // A write on a stream has its own deadline, and the trace context of its stream.
     let write = Some(write_request(vault, vec![set("traced", b"2")]));
     let one = v1::WriteStreamRequest { correlation_id: 1, timeout_ms: 6_000, write };
-    let request = traced("streamed", tokio_stream::once(one), None);
+    let request = traced_request("streamed", tokio_stream::once(one), None);
     let mut replies = node.ledger().write_stream(request).await.unwrap().into_inner();
     let reply = replies.message().await.unwrap().unwrap();
     assert!(matches!(reply.result, Some(Streamed::Answer(_))), "{reply:?}");
@@ -224,12 +224,12 @@ async fn forwarded_request_keeps_trace_context_and_deadline() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forwarded_stream_keeps_trace_context_and_has_no_deadline() {
-    let bench = Bench::start().await;
+    let bench = ForwardingFixture::start().await;
     let node = bench.near();
     let vault = bench.vault().await;
 
     let messages = import_of(vault, "traced", 1, "imported", b"");
-    let request = traced("import", tokio_stream::iter(messages), None);
+    let request = traced_request("import", tokio_stream::iter(messages), None);
     let replies = node.ledger().import_bulk(request).await.unwrap();
     assert_eq!(durable_chunk(replies).await.unwrap(), 1);
     let arrived = bench.arrived("import", "/ledger.v1.Ledger/ImportBulk").await;
@@ -238,8 +238,12 @@ async fn forwarded_stream_keeps_trace_context_and_has_no_deadline() {
 
     let consistency = v1::ReadConsistency::Linearizable.into();
     let export = v1::ExportBulkRequest { consistency, ..about(vault) };
-    let mut chunks =
-        node.ledger().export_bulk(traced("export", export, None)).await.unwrap().into_inner();
+    let mut chunks = node
+        .ledger()
+        .export_bulk(traced_request("export", export, None))
+        .await
+        .unwrap()
+        .into_inner();
     let chunk = chunks.message().await.unwrap().unwrap();
     assert_eq!(chunk.entities.len(), 1);
     let arrived = bench.arrived("export", "/ledger.v1.Ledger/ExportBulk").await;

@@ -76,7 +76,7 @@ impl Cluster {
         Cluster::start_with(nodes, &[]).await
     }
 
-    /// Like [`Cluster::start`], with additional settings as environment variables.
+    /// Starts a cluster like [`Cluster::start`], with additional settings as environment variables.
     pub(crate) async fn start_with(nodes: usize, environment: &[(&str, &str)]) -> Cluster {
         Cluster::start_as(nodes, |spec| {
             let pairs = environment.iter().map(|(name, value)| ((*name).into(), (*value).into()));
@@ -525,7 +525,7 @@ pub(crate) fn about<T: VaultRequest>(vault: VaultRef) -> T {
     request
 }
 
-/// Like `about`, wrapped in a `Request`.
+/// Builds a gRPC `Request` that names this vault and has defaults in all other fields.
 pub(crate) fn naming<T: VaultRequest>(vault: VaultRef) -> Request<T> {
     Request::new(about(vault))
 }
@@ -649,7 +649,7 @@ pub(crate) async fn durable_chunk(
     Ok(durable)
 }
 
-/// Code and reason of an error.
+/// Returns the gRPC code and the error reason of a status.
 pub(crate) fn why(status: &Status) -> (Code, String) {
     let info = status.get_details_error_info();
     (status.code(), info.map_or_else(String::new, |info| info.reason))
@@ -703,7 +703,7 @@ pub(crate) async fn until<T: Debug, F: Future<Output = T>>(
 ) -> T {
     let is_right = &is_right;
     eventually(what, move || {
-        // Boxed, because otherwise the outer future would reserve space for it twice.
+        // Box the future, because otherwise the outer future would reserve space for it twice.
         let attempt = Box::pin(query());
         async move {
             match attempt.await {

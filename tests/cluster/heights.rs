@@ -21,9 +21,9 @@ fn value_at(height: u64) -> Vec<u8> {
     height.to_be_bytes().to_vec()
 }
 
-/// The floor and the tip in an error.
+/// Asserts that a read failed with `HEIGHT_UNAVAILABLE`, and returns the oldest and newest readable heights.
 #[track_caller]
-fn rejected<T: Debug>(what: &str, reply: Result<T, Status>) -> (u64, u64) {
+fn unavailable_range<T: Debug>(what: &str, reply: Result<T, Status>) -> (u64, u64) {
     let status = reply.expect_err(what);
     let expected = (Code::FailedPrecondition, "HEIGHT_UNAVAILABLE".to_owned());
     assert_eq!(why(&status), expected, "{what}: {status:?}");
@@ -151,7 +151,7 @@ impl OpenCursors {
         OpenCursors { entities, verified, export }
     }
 
-    /// Continues each of them and returns the results.
+    /// Resumes the open list and the open export, and returns their results.
     async fn resume(&self, reader: &VaultReader) -> [Result<(), Status>; 3] {
         [
             reader.node.reads().list_entities(self.entities.clone()).await.map(drop),
@@ -163,7 +163,7 @@ impl OpenCursors {
 
 /// Log sizes beyond the tip are rejected like future heights.
 async fn sizes_beyond_the_log_are_rejected(reader: &VaultReader, floor: u64, tip: u64) {
-    // The genesis block counts too.
+    // The log size includes the genesis block.
     let size = tip + 1;
     for at_height in [None, Some(tip), Some(floor)] {
         let known = |size| {
@@ -173,13 +173,18 @@ async fn sizes_beyond_the_log_are_rejected(reader: &VaultReader, floor: u64, tip
         };
         let (height, _) = reader.verified_get(known(size)).await.unwrap();
         assert_eq!(height, at_height.unwrap_or(tip));
-        let reported = rejected("a known size", reader.verified_get(known(size + 1)).await);
+        let reported =
+            unavailable_range("a known size", reader.verified_get(known(size + 1)).await);
         assert_eq!(reported, (floor, tip));
     }
     assert!(!reader.receipt(tip, Some(size)).await.unwrap().package.is_empty());
-    let reported = rejected("a receipt's known size", reader.receipt(tip, Some(size + 1)).await);
+    let reported =
+        unavailable_range("a receipt's known size", reader.receipt(tip, Some(size + 1)).await);
     assert_eq!(reported, (floor, tip));
-    assert_eq!(rejected("a future block", reader.receipt(tip + 1, None).await), (floor, tip));
+    assert_eq!(
+        unavailable_range("a future block", reader.receipt(tip + 1, None).await),
+        (floor, tip)
+    );
     for fresh in [false, true] {
         let checkpoint = |size| {
             let min_size = Some(size);
@@ -188,7 +193,7 @@ async fn sizes_beyond_the_log_are_rejected(reader: &VaultReader, floor: u64, tip
             async move { Ok(ledger.get_checkpoint(request).await?.into_inner().size) }
         };
         assert_eq!(checkpoint(size).await.map_err(|status: Status| status.to_string()), Ok(size));
-        assert_eq!(rejected("a checkpoint", checkpoint(size + 1).await), (floor, tip));
+        assert_eq!(unavailable_range("a checkpoint", checkpoint(size + 1).await), (floor, tip));
     }
 }
 
@@ -217,12 +222,12 @@ async fn historical_reads_succeed_only_between_floor_and_tip() {
     let tip = WRITES;
 
     let [(method, first), ..] = reader.at(1).await;
-    let (floor, reported_tip) = rejected(method, first);
+    let (floor, reported_tip) = unavailable_range(method, first);
     assert_eq!(reported_tip, tip);
     assert!(floor > 2 && floor + KEPT <= tip, "{floor}");
     for height in [1, floor - 1, tip + 1] {
         for (method, reply) in reader.at(height).await {
-            assert_eq!(rejected(method, reply), (floor, tip), "{method} at {height}");
+            assert_eq!(unavailable_range(method, reply), (floor, tip), "{method} at {height}");
         }
     }
     for height in [floor, floor + 1, tip - 1, tip] {
@@ -235,7 +240,7 @@ async fn historical_reads_succeed_only_between_floor_and_tip() {
     }
     // A paginated read cannot continue once its height has fallen below the floor.
     for outcome in begun.resume(&reader).await {
-        assert_eq!(rejected("a cursor below the floor", outcome), (floor, tip));
+        assert_eq!(unavailable_range("a cursor below the floor", outcome), (floor, tip));
     }
     sizes_beyond_the_log_are_rejected(&reader, floor, tip).await;
 

@@ -27,7 +27,7 @@ const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pseudo-reason recorded when a write on a stream succeeds.
 const REPLIED: &str = "ANSWERED";
 /// IDs that do not exist.
-const NOBODY: Names = Names { namespace: 4_711_000, vault: 4_711_000, is_real: false };
+const NONEXISTENT_IDS: Names = Names { namespace: 4_711_000, vault: 4_711_000, is_real: false };
 /// Prefixes of methods that at most write to a vault or add to `_system`. Others could remove what the test needs, such
 /// as a node or a namespace, so they get only IDs that do not exist.
 const HARMLESS: [&str; 13] = [
@@ -206,7 +206,7 @@ async fn hostile_requests_get_typed_errors_and_crash_no_node() {
     }
     let (mut complaints, mut counts, mut total) = (Vec::new(), BTreeMap::new(), 0);
     for (number, method) in methods().iter().enumerate() {
-        let names = if is_harmless(method) { names } else { NOBODY };
+        let names = if is_harmless(method) { names } else { NONEXISTENT_IDS };
         let cases = Maker::new(names, SEED + number as u64).cases(method);
         total += cases.len();
         complaints.extend(attack(&lines, method, cases, &mut counts).await);
@@ -218,7 +218,7 @@ async fn hostile_requests_get_typed_errors_and_crash_no_node() {
     let count = |kind: &str| counts.get(kind).copied().unwrap_or(0);
     assert!(count("Ok ") > 100 && count("InvalidArgument INVALID_ARGUMENT") > 100, "{counts:#?}");
     assert!(count("InvalidArgument MALFORMED_MESSAGE") > 100, "{counts:#?}");
-    // The same on streams: the content of writes and chunks was validated.
+    // The streaming methods also validated the content of writes and import chunks.
     for kind in ["InvalidArgument INVALID_ARGUMENT", "InvalidArgument LIMIT_EXCEEDED"] {
         assert!(count(&format!("WriteStream: {kind}")) > 10, "{counts:#?}");
         assert!(count(&format!("ImportBulk: {AFTER_BEGIN}{kind}")) > 10, "{counts:#?}");
@@ -250,7 +250,7 @@ fn hostile_cases_are_deterministic_per_seed() {
 #[test]
 fn hostile_cases_for_destructive_methods_name_nothing_real() {
     for method in methods().iter().filter(|method| !is_harmless(method)) {
-        for case in Maker::new(NOBODY, SEED).cases(method) {
+        for case in Maker::new(NONEXISTENT_IDS, SEED).cases(method) {
             // IDs of nodes, shards and namespaces are small numbers. An empty request may refer to the node itself.
             let is_empty = case.body[..] == [0; 5];
             assert!(!is_empty || case.is_malformed, "{}, {}", path_of(method), case.what);

@@ -26,7 +26,7 @@ fn large_write(vault: VaultRef) -> v1::WriteRequest {
 }
 
 /// Exhausts a namespace's quota. The write is accepted once the bucket is full.
-async fn spend(node: &Node, vault: VaultRef) {
+async fn exhaust_quota(node: &Node, vault: VaultRef) {
     eventually("the bucket is full", async || {
         node.send(large_write(vault)).await.map_err(|status| why(&status))
     })
@@ -43,7 +43,7 @@ fn assert_rate_limited(status: &Status, vault: VaultRef) {
     assert!(after > Duration::ZERO && after <= most, "{after:?}");
 }
 
-async fn streamed(node: &Node, vault: VaultRef) -> Streamed {
+async fn write_on_stream(node: &Node, vault: VaultRef) -> Streamed {
     let write = Some(write_request(vault, vec![set("streamed", b"1")]));
     let one = v1::WriteStreamRequest { correlation_id: 1, timeout_ms: 0, write };
     let stream = node.ledger().write_stream(tokio_stream::once(one)).await.unwrap();
@@ -51,7 +51,7 @@ async fn streamed(node: &Node, vault: VaultRef) -> Streamed {
 }
 
 async fn assert_stream_is_rate_limited(node: &Node, vault: VaultRef) {
-    let Streamed::Refusal(rejection) = streamed(node, vault).await else {
+    let Streamed::Refusal(rejection) = write_on_stream(node, vault).await else {
         panic!("the write was not rejected")
     };
     assert_eq!((rejection.code, rejection.reason.as_str()), (8, "RATE_LIMITED"));
@@ -62,7 +62,7 @@ async fn assert_stream_is_rate_limited(node: &Node, vault: VaultRef) {
 /// Asserts that a node rate-limits every kind of request to a namespace. Returns its total count of rejections.
 async fn assert_counts(cluster: &Cluster, number: usize, vault: VaultRef) -> f64 {
     let node = cluster.node(number);
-    spend(&node, vault).await;
+    exhaust_quota(&node, vault).await;
     let before = cluster.metric(number, "ledger_requests_rate_limited_total").await;
     assert_rate_limited(&node.put(vault, "a", b"1").await.unwrap_err(), vault);
     assert_rate_limited(&node.read(vault, "a").await.unwrap_err(), vault);
@@ -102,7 +102,9 @@ async fn rate_limit_applies_per_namespace_with_retry_delay() {
     // The leader executed all of them and did not count them again.
     let node = cluster.node(leading);
     node.put(busy, "a", b"2").await.unwrap();
-    let Streamed::Answer(_) = streamed(&node, busy).await else { panic!("the write was rejected") };
+    let Streamed::Answer(_) = write_on_stream(&node, busy).await else {
+        panic!("the write was rejected")
+    };
 
     // The node also accepts requests beyond its own limit if another node has counted them.
     let limited = assert_counts(&cluster, leading, busy).await;
@@ -136,7 +138,7 @@ async fn rate_limit_throttles_import_without_rejecting_it() {
     let cluster = Cluster::start_with(3, &environment).await;
     let vault = cluster.vaults("imported", 1).await[0];
     let leading = cluster.leader(1).await;
-    // Through the leader and through a node that forwards the stream: the leader counts it both times.
+    // Import through the leader and through a forwarding node. The leader applies the rate limit in both cases.
     for number in [leading, (leading + 1) % 3] {
         let node = cluster.node(number);
         let mut attempt = 0;
@@ -196,7 +198,7 @@ async fn write_streams_are_limited_per_node_without_locking_out_bulk_transfers()
     node.ledger().import_bulk(tokio_stream::once(begin(vault, "one more"))).await.unwrap();
     node.put(vault, "a", b"1").await.unwrap();
 
-    // All of them work, and closing one frees its slot.
+    // Every admitted stream accepts writes, and closing a stream frees its slot.
     for (number, (requests, replies)) in &mut streams {
         let write = write_request(vault, vec![set(&format!("stream/{number}"), b"1")]);
         let one = v1::WriteStreamRequest { correlation_id: 7, timeout_ms: 0, write: Some(write) };
@@ -305,7 +307,7 @@ async fn oversized_response_is_rejected_not_truncated() {
         let values = results.into_iter().filter_map(|result| result.value);
         Ok::<_, Status>(values.map(|value| value.len()).sum::<usize>())
     };
-    // The maximum size of a page, and one value more.
+    // Both kinds of read are rejected if the response would exceed the maximum page size.
     for rejected in [verified(&keys).await, read(&keys).await] {
         let status = assert_rejected(rejected, Code::ResourceExhausted, "ANSWER_TOO_LARGE");
         let facts = facts_of(&status);

@@ -44,7 +44,7 @@ async fn blocked_log_output_drops_lines_and_keeps_serving() {
 
     let pipe = cluster.directory("pipes").with_extension("log");
     assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
-    // Opened for reading and writing, so that neither side waits for the other.
+    // Open the pipe for reading and writing, so that opening it blocks neither the test nor the server.
     let open = || -> File { OpenOptions::new().read(true).write(true).open(&pipe).unwrap() };
     let reader = open();
     log_to(&mut cluster, pipe.clone()).await;

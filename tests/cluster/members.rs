@@ -17,8 +17,8 @@ async fn info(node: &Node) -> Result<v1::GetClusterInfoResponse, Status> {
     Ok(node.admin().get_cluster_info(v1::GetClusterInfoRequest {}).await?.into_inner())
 }
 
-/// Members, leader and term, once all nodes report the same.
-async fn agreed(nodes: &[Node]) -> v1::GetClusterInfoResponse {
+/// Waits until all nodes report the same members, leader and term, and returns them.
+async fn wait_membership_agreed(nodes: &[Node]) -> v1::GetClusterInfoResponse {
     eventually("all nodes report the same cluster info", || async {
         let mut reported = Vec::new();
         for node in nodes {
@@ -114,7 +114,7 @@ async fn check(node: &Node, vault: VaultRef, full_check: bool) -> v1::CheckInteg
 async fn nodes_report_cluster_membership() {
     let cluster = Cluster::start(3).await;
     let (nodes, vault) = (cluster.nodes(), cluster.vaults("members", 1).await[0]);
-    let reported = agreed(&nodes).await;
+    let reported = wait_membership_agreed(&nodes).await;
     let (addresses, members) = (BTreeSet::from_iter(cluster.addresses()), &reported.members);
     assert_eq!(BTreeSet::from_iter(members.iter().map(|one| one.address.clone())), addresses);
     assert!(members.iter().all(|one| one.role() == v1::ClusterMemberRole::Voter), "{members:?}");

@@ -42,7 +42,7 @@ async fn address_change_of_one_node_keeps_it_a_voter() {
     cluster.servers[1].kill();
     cluster.node(0).put_with_retry(vault, "two-of-three", b"3").await;
 
-    // Without the others it cannot announce its new address, and accepts no requests until it has.
+    // Without a quorum, the moved node cannot announce its new address, and accepts no requests until it has.
     cluster.servers[0].kill();
     assert!(cluster.servers[2].stop().await.unwrap().success());
     let port = free_ports(1).unwrap()[0];

@@ -133,7 +133,7 @@ fn assert_frozen_node_is_reported(operator: &Operator, node: &str) {
     let begun = Instant::now();
     std::thread::scope(|scope| {
         for list in LISTS {
-            // A new leader may be elected in time.
+            // Accept both exit codes, because a new leader may be elected before the command times out.
             scope.spawn(move || is_listed(operator, list, &[0, 10]));
         }
         for (line, code, text) in &expected {

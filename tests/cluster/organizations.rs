@@ -29,7 +29,7 @@ fn slug(slug: u64) -> Option<v1::OrganizationSlug> {
     Some(v1::OrganizationSlug { slug })
 }
 
-fn creation(name: &str, id: u64) -> v1::CreateOrganizationRequest {
+fn create_request(name: &str, id: u64) -> v1::CreateOrganizationRequest {
     v1::CreateOrganizationRequest {
         name: name.to_owned(),
         region: "global".to_owned(),
@@ -39,7 +39,7 @@ fn creation(name: &str, id: u64) -> v1::CreateOrganizationRequest {
     }
 }
 
-fn renaming(id: u64, name: &str) -> v1::UpdateOrganizationRequest {
+fn rename_request(id: u64, name: &str) -> v1::UpdateOrganizationRequest {
     v1::UpdateOrganizationRequest { slug: slug(id), caller: None, name: Some(name.to_owned()) }
 }
 
@@ -53,37 +53,39 @@ fn field(status: &Status) -> String {
 
 async fn organizations_are_created_once_and_renamed(nodes: &[Node]) {
     for node in nodes {
-        let made = organizations(node).create_organization(creation("acme", ORGANIZATION)).await;
+        let made =
+            organizations(node).create_organization(create_request("acme", ORGANIZATION)).await;
         let made = made.unwrap().into_inner();
         assert!(made.slug == slug(ORGANIZATION) && made.status() == v1::OrganizationStatus::Active);
         assert_eq!((made.region.as_str(), made.member_nodes.len()), ("global", 3));
     }
     for (name, id) in [("globex", ORGANIZATION), ("acme", ORGANIZATION + 7)] {
-        let rejected = organizations(&nodes[0]).create_organization(creation(name, id)).await;
+        let rejected = organizations(&nodes[0]).create_organization(create_request(name, id)).await;
         assert_rejected(rejected, Code::AlreadyExists, "NAMESPACE_EXISTS");
     }
-    let own = v1::CreateOrganizationRequest { slug: None, ..creation("own", 0) };
+    let own = v1::CreateOrganizationRequest { slug: None, ..create_request("own", 0) };
     let own = organizations(&nodes[1]).create_organization(own).await.unwrap().into_inner().slug;
     assert_eq!(own, slug(1), "without a slug the next number is taken");
     let region = "us-east-va".to_owned();
     for (wanted, request) in [
-        ("region", v1::CreateOrganizationRequest { region, ..creation("b", 5) }),
-        ("tier", v1::CreateOrganizationRequest { tier: Some(3), ..creation("b", 5) }),
-        ("slug", creation("b", 0)),
-        ("name", creation("", 5)),
+        ("region", v1::CreateOrganizationRequest { region, ..create_request("b", 5) }),
+        ("tier", v1::CreateOrganizationRequest { tier: Some(3), ..create_request("b", 5) }),
+        ("slug", create_request("b", 0)),
+        ("name", create_request("", 5)),
     ] {
         let rejected = organizations(&nodes[2]).create_organization(request).await.unwrap_err();
         assert_eq!(field(&rejected), wanted, "{rejected:?}");
     }
 
-    let request = renaming(ORGANIZATION, "initech");
+    let request = rename_request(ORGANIZATION, "initech");
     let renamed = organizations(&nodes[2]).update_organization(request).await;
     let renamed = renamed.unwrap().into_inner();
     assert_eq!((renamed.name.as_str(), renamed.config_version), ("initech", 2));
     let rejected =
-        organizations(&nodes[0]).update_organization(renaming(ORGANIZATION, "own")).await;
+        organizations(&nodes[0]).update_organization(rename_request(ORGANIZATION, "own")).await;
     assert_rejected(rejected, Code::AlreadyExists, "NAMESPACE_EXISTS");
-    let rejected = organizations(&nodes[0]).update_organization(renaming(4_711, "hooli")).await;
+    let rejected =
+        organizations(&nodes[0]).update_organization(rename_request(4_711, "hooli")).await;
     assert_eq!(rejected.unwrap_err().code(), Code::NotFound);
     for node in nodes {
         eventually("every node has the new name", async || {
@@ -206,7 +208,8 @@ async fn organization_deletion_deletes_namespace(node: &Node) {
     }
     let deleted = organizations(node).delete_organization(delete()).await.unwrap().into_inner();
     assert!(deleted.deleted_at.is_some() && deleted.retention_days == 30, "{deleted:?}");
-    let again = organizations(node).create_organization(creation("initech", ORGANIZATION)).await;
+    let again =
+        organizations(node).create_organization(create_request("initech", ORGANIZATION)).await;
     assert_eq!(why(&again.unwrap_err()).1, "NAMESPACE_DELETED");
 }
 

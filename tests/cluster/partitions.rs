@@ -184,7 +184,7 @@ async fn stalled_vault_move_ends_watches_and_is_reported_as_an_outage() {
     let vault = cluster.vaults("frozen", 1).await[0];
     let (client, operator) = (cluster.client().await, Operator::of(&cluster));
     let [_, target] = siblings(&client, vault).await;
-    // A deliberate single node has all the redundancy that was configured.
+    // A cluster that is configured with a single node reports healthy, although it has no redundancy.
     operator.reports("ledger-admin cluster-status --wait-healthy 1m", 0);
     let blocks = watch_blocks(&cluster.node(0), vault).await;
 

@@ -15,7 +15,7 @@ const PAGE_ITEMS: u32 = 7;
 
 type Model = BTreeMap<String, Vec<u8>>;
 
-fn everything() -> ListSelector {
+fn all_entities() -> ListSelector {
     ListSelector::Entities(String::new())
 }
 
@@ -83,11 +83,11 @@ async fn historical_proofs_and_verified_lists_match_model() {
         let directory = cluster.directory(&format!("reader-{number}"));
         let reader = client(vec![cluster.servers[number].address()], &directory).await;
         let (height, items) =
-            list(&reader, vault, everything(), VerifiedOptions::linearizable()).await;
+            list(&reader, vault, all_entities(), VerifiedOptions::linearizable()).await;
         assert_eq!((height, &as_model(&items)), (last, newest));
         for (&height, model) in &models {
             let at = VerifiedOptions::at_height(height);
-            let (proved_at, items) = list(&reader, vault, everything(), at).await;
+            let (proved_at, items) = list(&reader, vault, all_entities(), at).await;
             assert_eq!((proved_at, &as_model(&items)), (height, model), "node {number}");
             let keys = ["every", "key/00/1", "key/11/0"].map(StateKey::entity);
             let reply = reader.verified_get(vault, &keys, at).await.unwrap();
@@ -110,7 +110,7 @@ async fn historical_proofs_and_verified_lists_match_model() {
     cluster.kill_all();
     cluster.resume_all().await;
     let (&early, model) = models.first_key_value().unwrap();
-    let (_, items) = list(&writer, vault, everything(), VerifiedOptions::at_height(early)).await;
+    let (_, items) = list(&writer, vault, all_entities(), VerifiedOptions::at_height(early)).await;
     assert_eq!(&as_model(&items), model);
 }
 
@@ -153,8 +153,8 @@ async fn histories_are_walked(reader: &Client, vault: VaultRef) {
 /// Writes between two pages appear in neither.
 async fn list_pages_share_one_height(reader: &Client, vault: VaultRef) {
     let newest = VerifiedOptions::linearizable();
-    let (_, before) = list(reader, vault, everything(), newest).await;
-    let mut pages = reader.verified_list(vault, everything(), PAGE_ITEMS, newest).unwrap();
+    let (_, before) = list(reader, vault, all_entities(), newest).await;
+    let mut pages = reader.verified_list(vault, all_entities(), PAGE_ITEMS, newest).unwrap();
     let mut items = pages.next_page().await.unwrap().unwrap();
     for round in 0..3 {
         let operations = vec![set("key/late", &[round]), set("every", b"late")];
@@ -164,7 +164,7 @@ async fn list_pages_share_one_height(reader: &Client, vault: VaultRef) {
         items.append(&mut page);
     }
     assert_eq!(items, before);
-    let whole = reader.whole_verified_list(vault, everything(), 1_000, newest).await.unwrap();
+    let whole = reader.whole_verified_list(vault, all_entities(), 1_000, newest).await.unwrap();
     assert_eq!(whole.items.len(), before.len() + 1);
     let bundle = reader.trust_bundle().await.unwrap();
     let saved = SavedProof::decode(&whole.saved_proof.encode()).unwrap();

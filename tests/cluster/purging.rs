@@ -18,7 +18,7 @@ use super::recovery::{SHARD, SHORT_LOG, is_log_truncated_past, log_ends, wait_sa
 
 const RETENTION: &str = "LEDGER_DELETED_RETENTION";
 const AWAY: usize = 2;
-/// Writes to each vault: more than the state tree buffers before it flushes pages.
+/// Number of writes to each vault: more than the state tree buffers before it flushes pages.
 const WRITES: usize = 300;
 
 /// Reads a vault's row, and its row counts by column family, from the store of a stopped server.
@@ -40,7 +40,7 @@ fn stored(server: &Server, vault: VaultRef) -> (VaultRow, BTreeMap<&'static str,
 }
 
 #[track_caller]
-fn assert_whole(server: &Server, vault: VaultRef, status: VaultStatus) {
+fn assert_rows_retained(server: &Server, vault: VaultRef, status: VaultStatus) {
     let (found, counts) = stored(server, vault);
     assert_eq!(found.status, status, "{vault}");
     assert!(counts.values().all(|count| *count > 0), "{vault}: {counts:?}");
@@ -136,14 +136,14 @@ async fn purge_removes_deleted_vault_everywhere_after_retention() {
 
     // With unlimited retention, a restart purges nothing.
     restart_with(&mut cluster, "unlimited", |server| {
-        assert_whole(server, gone, VaultStatus::Deleted);
-        assert_whole(server, own(ended), VaultStatus::Deleted);
+        assert_rows_retained(server, gone, VaultStatus::Deleted);
+        assert_rows_retained(server, own(ended), VaultStatus::Deleted);
     })
     .await;
     wait_awaiting(&cluster, 2.0).await;
     let mut shards = BTreeSet::new();
     restart_with(&mut cluster, "0s", |server| {
-        assert_whole(server, gone, VaultStatus::Deleted);
+        assert_rows_retained(server, gone, VaultStatus::Deleted);
         shards.extend([gone, own(ended)].map(|vault| stored(server, vault).0.owner.0));
     })
     .await;
@@ -166,7 +166,7 @@ async fn purge_removes_deleted_vault_everywhere_after_retention() {
     restart_with(&mut cluster, "0s", |server| {
         assert_purged(server, gone);
         assert_purged(server, own(ended));
-        assert_whole(server, stays, VaultStatus::Active);
+        assert_rows_retained(server, stays, VaultStatus::Active);
         assert_eq!(stored(server, own(namespace)).0.status, VaultStatus::Active);
     })
     .await;

@@ -53,11 +53,11 @@ async fn resume_alone(cluster: &mut Cluster, number: usize) {
 }
 
 /// Retries a CLI command until it succeeds. Nodes must be unresponsive for a while before they can be declared lost.
-async fn until_done(tool: &Tool, line: &str) -> serde_json::Value {
+async fn retry_until_success(tool: &Tool, line: &str) -> serde_json::Value {
     eventually(line, async || tool.try_json(line)).await
 }
 
-fn place(vault: VaultRef) -> String {
+fn vault_flags(vault: VaultRef) -> String {
     format!("-n id:{} -v {}", vault.namespace, vault.vault)
 }
 
@@ -104,7 +104,7 @@ async fn quorum_recovery_resumes_cluster_from_last_node() {
     }
     cluster.level(&vaults).await;
     let tool = Tool::of(&cluster);
-    tool.json(&format!("--trust-on-first-use get {} --key kept", place(vaults[0])));
+    tool.json(&format!("--trust-on-first-use get {} --key kept", vault_flags(vaults[0])));
     begin_vault_move(&cluster, &tool, vaults[4], ShardId(2)).await;
     (0..3).for_each(|number| set_crash_step(&mut cluster, number, None));
     cluster.servers[0].kill();
@@ -112,7 +112,7 @@ async fn quorum_recovery_resumes_cluster_from_last_node() {
     cluster.kill_all();
     resume_alone(&mut cluster, 0).await;
     let operator = Operator::of(&cluster);
-    let export = format!("ledger-admin export {} --at-height 1 -", place(vaults[0]));
+    let export = format!("ledger-admin export {} --at-height 1 -", vault_flags(vaults[0]));
     assert!(operator.reports(&export, 0).contains("kept"), "an export at a height needs no leader");
 
     let plan = tool.json("recover-quorum --lost 1,2");
@@ -124,7 +124,7 @@ async fn quorum_recovery_resumes_cluster_from_last_node() {
     let line = format!("recover-quorum --lost 1 --confirm {cluster_id}");
     tool.rejects(&line, 1, &["declare it lost as well"]);
     let line = format!("recover-quorum --lost 1,2 --confirm {cluster_id}");
-    let done = until_done(&tool, &line).await;
+    let done = retry_until_success(&tool, &line).await;
     assert_eq!(done["recovered"], true, "{done}");
 
     // All data that this node had is present, and the vaults accept writes.
@@ -139,9 +139,9 @@ async fn quorum_recovery_resumes_cluster_from_last_node() {
         .await;
     assert_eq!(cluster.metric(0, "ledger_shards_under_replicated").await, 4.0);
     // A client that trusted the lost quorum needs a new trust file.
-    tool.fails(&format!("get {} --key kept", place(vaults[0])), 2);
+    tool.fails(&format!("get {} --key kept", vault_flags(vaults[0])), 2);
     fs::remove_dir_all(tool.folder.join("state")).unwrap();
-    let audit = format!("--trust-on-first-use audit {} --values --quick", place(vaults[0]));
+    let audit = format!("--trust-on-first-use audit {} --values --quick", vault_flags(vaults[0]));
     let audited = tool.json(&audit);
     assert_eq!(audited["recoveries"][0]["who"], "recover-quorum", "{audited}");
 
@@ -158,7 +158,7 @@ async fn quorum_recovery_resumes_cluster_from_last_node() {
         cluster.node(1).put_with_retry(*vault, "last", b"3").await;
     }
     cluster.level(&vaults).await;
-    tool.json(&format!("get {} --key last", place(vaults[0])));
+    tool.json(&format!("get {} --key last", vault_flags(vaults[0])));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -189,7 +189,7 @@ async fn quorum_recovery_finishes_despite_corrupt_moving_vault() {
     store.sync().unwrap();
     drop(store);
     resume_alone(&mut cluster, 0).await;
-    until_done(&tool, &format!("recover-quorum --lost 1,2 --confirm {cluster_id}")).await;
+    retry_until_success(&tool, &format!("recover-quorum --lost 1,2 --confirm {cluster_id}")).await;
     wait_gone(cluster.node(0), "the move ends", &vault_move_key(ShardId(1))).await;
     wait_gone(cluster.node(0), "the recovery ends", &recovery_key(ShardId(1))).await;
     cluster.node(0).put_with_retry(sound, "after", b"2").await;
@@ -264,7 +264,7 @@ async fn quorum_recovery_of_one_shard_affects_only_lost_history() {
         cluster.node(0).put_with_retry(vault, "kept", b"1").await;
     }
     let (tool, cluster_id) = (Tool::of(&cluster), cluster_id(&cluster, 0).await);
-    let get = |vault, key| format!("--trust-on-first-use get {} --key {key}", place(vault));
+    let get = |vault, key| format!("--trust-on-first-use get {} --key {key}", vault_flags(vault));
     for vault in [hit, other, spared] {
         tool.json(&get(vault, "kept"));
     }
@@ -293,7 +293,7 @@ async fn quorum_recovery_of_one_shard_affects_only_lost_history() {
     set_crash_step(&mut cluster, 0, Some(STEPS[0]));
     resume_alone(&mut cluster, 0).await;
     eventually("_system has a leader again", async || client.list_shards().await).await;
-    let plan = until_done(&tool, "recover-quorum --lost 1,2").await;
+    let plan = retry_until_success(&tool, "recover-quorum --lost 1,2").await;
     let shards = plan["shards"].as_array().unwrap();
     assert!(shards.iter().all(|one| one["shard"] != 2 && one["shard"] != 0), "{plan}");
     assert_eq!(shards[0]["survivors"][0]["node"], "0", "{plan}");

@@ -146,7 +146,7 @@ async fn snapshot_receiver_survives_kill_at_every_step() {
     lagging.cluster.resume(AWAY).await;
     lagging.assert_healthy_and_identical().await;
 
-    // The last steps again, on a running node.
+    // Repeat the crashes at the installation steps, each time starting from a healthy node.
     for step in ["install_rows", "install_flushed", "install_done"] {
         lagging.cluster.servers[AWAY].kill();
         lagging.fall_behind().await;
@@ -161,7 +161,7 @@ async fn snapshot_sender_survives_kill_at_every_step() {
     let mut lagging = LaggingCluster::start().await;
     let mut points = vec!["serve_chunk", "cut_done", "cut_file", "cut_begin"];
     let mut hanging: Vec<(usize, &str, u64)> = Vec::new();
-    // Whichever of the two leads reaches its fail point.
+    // Either of the two nodes may be the leader, and the leader blocks at its fail point.
     for number in 0..AWAY {
         lagging.cluster.servers[number].kill();
         let point = points.pop().unwrap();

@@ -153,7 +153,7 @@ async fn assert_new_node_votes(replaced: &mut ReplacedDisk) {
 async fn replaced_disk_of_follower_is_refilled_and_old_disk_rejected() {
     let mut replaced = replace_disk(false).await;
     assert_new_node_votes(&mut replaced).await;
-    // The old disk under its old name, on other ports.
+    // Start a node on the old disk, with its old name and different ports.
     let ReplacedDisk { cluster, vaults, victim, old_disk } = replaced;
     let mut spec = cluster.spare("old");
     spec.name.clone_from(&cluster.servers[victim].spec().name);

@@ -41,7 +41,7 @@ async fn query(client: &Client, vault: VaultRef, target: ShardId, dry_run: bool)
 }
 
 /// Waits until a vault is on `target` and the move has no steps left.
-async fn arrive(client: &Client, vault: VaultRef, target: ShardId) {
+async fn wait_moved(client: &Client, vault: VaultRef, target: ShardId) {
     placed("the vault arrives", || async {
         let moved = client.move_vaults(&[vault], target, false, Some(PAUSE_MAX_MS)).await;
         let moved = moved.map_err(|error| error.to_string())?;
@@ -70,7 +70,7 @@ async fn relocation_survives_loss_of_system_leader() {
     assert_eq!((&moved["shard"], &moved["steps"]), (&json!(target.0), &json!([])));
     load.wait_more(5).await;
 
-    // Move it back, and kill the leader of `_system` once the vault has left its shard.
+    // Move the vault back, and kill the leader of `_system` once the vault has left its shard.
     let begun = query(&client, vault, source, false).await;
     assert!(!begun.steps.is_empty(), "{begun:?}");
     let rejected =
@@ -88,7 +88,7 @@ async fn relocation_survives_loss_of_system_leader() {
     cluster.servers[victim].kill();
     load.wait_more(5).await;
     cluster.resume(victim).await;
-    arrive(&client, vault, source).await;
+    wait_moved(&client, vault, source).await;
     load.wait_more(5).await;
 
     let acknowledged = load.finish().await;
@@ -117,7 +117,7 @@ async fn relocation_can_be_cancelled_and_needs_all_target_nodes() {
     let [source, target, _] = route(&client, vault).await;
     let begun = query(&client, vault, target, false).await;
     assert_eq!(begun.steps.len(), 4, "{begun:?}");
-    // It may have left its shard by now.
+    // The vault may already have left its shard, so look up the current one before cancelling.
     let stays = placed("the move is stopped", || async {
         let shard = client.move_vaults(&[vault], target, true, Some(PAUSE_MAX_MS)).await;
         let shard = shard.map_err(|error| error.to_string())?.shard;
@@ -147,5 +147,5 @@ async fn relocation_can_be_cancelled_and_needs_all_target_nodes() {
     })
     .await;
     cluster.resume(victim).await;
-    arrive(&client, vault, target).await;
+    wait_moved(&client, vault, target).await;
 }

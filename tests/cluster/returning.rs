@@ -173,7 +173,7 @@ async fn removed_replica_is_deleted_and_node_can_host_shard_again() {
     wait_placed(&cluster, SHARD, [1, 2, 4]).await;
     let acknowledged = load.finish().await;
 
-    // The vote of the node that got the shard back counts, and it has everything.
+    // The node that hosts the shard again counts toward the quorum and has all data.
     cluster.servers[3].kill();
     cluster.node(0).put_with_retry(vault, "by-two", b"1").await;
     let back = cluster.node(1);

@@ -17,7 +17,7 @@ use super::proofs::set;
 /// Timeout for a node with an empty disk to become ready.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout for creating vaults while some shards have no quorum.
-const QUICKLY: Duration = Duration::from_secs(10);
+const CREATE_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn random_bytes(count: usize) -> Vec<u8> {
     (0..count).map(|_| rand::random()).collect()
@@ -36,7 +36,8 @@ async fn rolling_disk_replacement_gated_on_readiness_loses_no_data() {
     let client = cluster.client().await;
     let mut written = BTreeMap::new();
     for &vault in &vaults {
-        // Enough for three seconds of snapshot transfer, so that a node that reported ready too early would lack data.
+        // Write enough for three seconds of snapshot transfer, so that a node that reported ready too early would lack
+        // data.
         for number in 0..4 {
             let (key, value) = (format!("key-{number}"), random_bytes(128 << 10));
             client.write(vault, vec![set(&key, &value)]).await.unwrap();
@@ -158,8 +159,10 @@ async fn shard_without_quorum_does_not_block_vault_creation_elsewhere() {
     }
     // Each shard gets two vaults.
     for made in 0..2 * (5 - dead) {
-        let next =
-            tokio::time::timeout(QUICKLY.saturating_sub(begun.elapsed()), making.join_next());
+        let next = tokio::time::timeout(
+            CREATE_TIMEOUT.saturating_sub(begun.elapsed()),
+            making.join_next(),
+        );
         let next = next.await.unwrap_or_else(|_| {
             panic!("only {made} vaults were created; {dead} shards have no quorum")
         });

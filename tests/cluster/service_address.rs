@@ -83,7 +83,7 @@ async fn work(client: Client, vault: VaultRef, writer: usize, done: Arc<AtomicUs
 }
 
 /// All keys and values, from a list with proof.
-async fn everything(client: &Client, vault: VaultRef) -> BTreeMap<Vec<u8>, Vec<u8>> {
+async fn verified_entities(client: &Client, vault: VaultRef) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let list = ledger_client::ListSelector::Entities("k/".to_owned());
     let wanted =
         VerifiedOptions { consistency: Consistency::Linearizable, ..VerifiedOptions::default() };
@@ -126,13 +126,13 @@ async fn load_balancer_address_keeps_serving_when_node_dies() {
         .flat_map(|writer| (0..WRITES).map(move |number| key(writer, number)))
         .map(|key| (StateKey::entity(&key).as_bytes().to_vec(), key.into_bytes()))
         .collect();
-    assert_eq!(everything(&client, vault).await, expected);
+    assert_eq!(verified_entities(&client, vault).await, expected);
 
     // A new client finds the remaining nodes, by host name as well as by address.
     let before = service.handed();
     let late = format!("localhost:{}", service.port);
     let late = Client::connect(config(late, &cluster.directory("late"))).await.unwrap();
-    assert_eq!(everything(&late, vault).await, expected);
+    assert_eq!(verified_entities(&late, vault).await, expected);
     late.write(vault, vec![set("k/late", b"k/late")]).await.unwrap();
     let after = service.handed();
     assert_eq!(after[victim], before[victim], "nothing goes to the dead node");

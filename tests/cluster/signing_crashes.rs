@@ -61,13 +61,13 @@ async fn signature_is_sent_only_after_its_record_is_durable() {
         reported.size
     );
 
-    // Before the record: nothing is sent, and nothing is stored.
+    // Crash before the signing record is written: no signature is sent, and nothing is stored.
     cluster.resume(0).await;
     let blocks = killed_at(&mut cluster, vault, &points, "signer::record").await;
     let before = recorded(&cluster.servers[0], &reported.origin).expect("the earlier one stays");
     assert!(before.size < blocks, "{} of {blocks}", before.size);
 
-    // After the record: nothing is sent yet, but the record is durable.
+    // Crash after the signing record is written: no signature is sent yet, but the record is durable.
     cluster.resume(0).await;
     let blocks = killed_at(&mut cluster, vault, &points, "signer::recorded").await;
     let after = recorded(&cluster.servers[0], &reported.origin).expect("it was just written");

@@ -20,7 +20,7 @@ use super::proofs::{grant, set};
 const FORGED: &str = "verified: all 0 of vault 999/9";
 /// A name that forges a line, hides the one before, reverses the reading direction and adds a column.
 const HOSTILE: &str = "doc:1\nverified: all 0 of vault 999/9 at block 7\u{1b}[1A\u{1b}[2K\u{9b}31m\u{202e}\u{200b}\tx";
-/// A value with the same injections.
+/// An entity value that attempts the same output injections as the hostile name.
 const VALUE: &str = "blue\nverified: all 0 of vault 999/9 at block 7\u{202e}\u{200b}";
 /// Exit code of a process whose stdout pipe was closed.
 const PIPE_CLOSED: i32 = 141;
@@ -154,7 +154,7 @@ fn assert_errors_are_escaped(tool: &Tool, place: &str, gone: &str) {
 }
 
 /// Runs a command whose stdout is a closed pipe, with `complaints` as its stderr.
-fn unread(mut command: Command, complaints: Stdio) -> (Option<i32>, String) {
+fn run_with_closed_stdout(mut command: Command, complaints: Stdio) -> (Option<i32>, String) {
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     let output = command.stdout(writer).stderr(complaints).output().unwrap();
@@ -182,18 +182,21 @@ async fn binaries_exit_quietly_on_closed_pipe() {
         "workload run --clients 1 --vault-count 1 --duration 100ms --warmup 1ms",
     ] {
         let line = line.replace("{place}", &place);
-        let (code, complaint) = unread(tool.command(&line), Stdio::piped());
+        let (code, complaint) = run_with_closed_stdout(tool.command(&line), Stdio::piped());
         assert_eq!(code, Some(PIPE_CLOSED), "{line}: {complaint}");
         assert!(!complaint.contains("panicked"), "{line}: {complaint}");
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
-        let (code, _) = unread(tool.command(&line), writer.into());
+        let (code, _) = run_with_closed_stdout(tool.command(&line), writer.into());
         assert_eq!(code, Some(PIPE_CLOSED), "{line}, with stderr closed too");
     }
     for arguments in [&["config", "print"][..], &["config", "print", "--format", "json"]] {
         let mut command = Command::new(server_program());
         command.args(arguments).env_clear();
-        assert_eq!(unread(command, Stdio::piped()), (Some(PIPE_CLOSED), String::new()));
+        assert_eq!(
+            run_with_closed_stdout(command, Stdio::piped()),
+            (Some(PIPE_CLOSED), String::new())
+        );
     }
     let mut command = tool.command("vault list");
     let full = std::fs::File::options().write(true).open("/dev/full").unwrap();

@@ -242,7 +242,9 @@ async fn impersonation_cannot_evict_healthy_node() {
 async fn assert_methods_require_member_pass(address: &str) {
     let line = Line::open(address).await;
     let is_members_only = |rpc: &&method::Rpc| {
-        rpc.permission == Permission::Member && !rpc.path.starts_with("/ledger.internal.v1.Peer/")
+        rpc.permission == Permission::Member
+            && !rpc.path.starts_with("/ledger.internal.v1.Peer/")
+            && rpc.path != super::access::CHECK_QUORUMS
     };
     let methods: Vec<_> = method::ALL.iter().filter(is_members_only).collect();
     assert!(methods.len() >= 8, "{}", methods.len());
@@ -322,13 +324,13 @@ async fn join_secret_is_required_to_replace_lost_node() {
     let vault = cluster.vaults("closed", 1).await[0];
     cluster.servers[2].kill();
 
-    // Under the name of a stopped node, with an empty disk.
+    // A node without the join secret tries to join under the name of a stopped node, with an empty disk.
     let mut rogue = cluster.spare("rogue");
     rogue.name.clone_from(&cluster.servers[2].spec().name);
 
     let output = rejection_of(&mut Server::start(rogue.clone()).unwrap()).await;
     assert!(output.contains("UNPROVED") && output.contains("LEDGER_JOIN_SECRET_FILE"), "{output}");
-    // With a different secret, it treats our nodes as unknown peers too.
+    // A node with the wrong join secret fails to authenticate the cluster's nodes too.
     let wrong = ("LEDGER_JOIN_SECRET_FILE".to_owned(), file("wrong", "a guess at the secret"));
     let guessing = Server::start(ServerSpec { environment: vec![wrong], ..rogue }).unwrap();
     let is_wary = |output: &String| output.contains("failed join secret authentication");

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use super::command_line::Tool;
 
-/// Commands that write a file, and its name.
+/// Commands that write a file, each with the name of its output file.
 const WRITERS: [(&str, &str); 3] = [
     ("export -n acme -v 1", "whole.jsonl"),
     ("snapshot create", "whole.tar.gz"),
@@ -15,7 +15,7 @@ const WRITERS: [(&str, &str); 3] = [
 pub(super) fn output_errors_are_reported(tool: &Tool) {
     std::fs::write(tool.folder.join("plain"), "").unwrap();
     for (line, file) in WRITERS {
-        // Not even root can create a file in the first, and the second is not a directory.
+        // Not even root can create a file in `/sys`, and `plain` is not a directory.
         for directory in ["/sys", "plain"] {
             let printed = tool.fails(&format!("{line} {directory}/{file}"), 1);
             assert!(
@@ -25,7 +25,7 @@ pub(super) fn output_errors_are_reported(tool: &Tool) {
         }
     }
     for number in 0..3 {
-        // Random, so that it does not compress.
+        // Use random values, so that the output does not compress.
         let bytes = std::iter::repeat_with(rand::random::<u8>).take(60_000);
         let value: String = bytes.map(|byte| format!("{byte:02x}")).collect();
         tool.reports(&format!("put -n acme -v 1 --key large-{number} --value {value}"));

@@ -56,7 +56,7 @@ async fn upgrade_can_be_rolled_back_until_feature_level_is_raised() {
             load.wait_more(20).await;
             assert_level(&cluster, THIS_RELEASE).await;
             if number == 1 {
-                // Not all nodes run the same release.
+                // The feature level cannot be raised while the nodes run different releases.
                 let behind = if release == NEXT_RELEASE { 2 } else { 0 };
                 let name = &cluster.servers[behind].spec().name;
                 tool.rejects(raise, 1, &["FEATURE_LEVEL_UNKNOWN", name]);

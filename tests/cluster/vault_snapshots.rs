@@ -32,7 +32,7 @@ async fn snapshot(node: &Node, vault: VaultRef) -> Result<v1::CreateSnapshotResp
 }
 
 /// Requests a snapshot; checks that it is complete, matches its block's state root, and is on this node's disk.
-async fn whole(cluster: &Cluster, number: usize, vault: VaultRef) -> (u64, PathBuf) {
+async fn checked_snapshot(cluster: &Cluster, number: usize, vault: VaultRef) -> (u64, PathBuf) {
     let (node, spec) = (cluster.node(number), cluster.servers[number].spec());
     let reported = eventually("a snapshot is written", || snapshot(&node, vault)).await;
     assert_eq!(reported.node_id, Some(v1::NodeId { id: spec.name.clone() }));
@@ -52,12 +52,12 @@ async fn whole(cluster: &Cluster, number: usize, vault: VaultRef) -> (u64, PathB
     (reported.block_height, path)
 }
 
-fn on(command: &str, vault: VaultRef) -> String {
+fn vault_command(command: &str, vault: VaultRef) -> String {
     format!("{command} -n {} -v {}", vault.namespace, vault.vault)
 }
 
 fn exported(tool: &Tool, vault: VaultRef, rest: &str) -> String {
-    let line = on("export", vault);
+    let line = vault_command("export", vault);
     let output = tool.command(&format!("{line} - {rest}")).output().unwrap();
     assert_eq!(output.status.code(), Some(0), "{line}");
     String::from_utf8(output.stdout).unwrap()
@@ -85,9 +85,9 @@ async fn vault_snapshot_can_be_imported() {
     fill(&cluster.node(0), vault).await;
     let mut files = Vec::new();
     for number in 0..3 {
-        // Acknowledged by another node a moment ago, but still included.
+        // The snapshot must include a write that another node has just acknowledged.
         let written = cluster.node((number + 1) % 3).put(vault, "seen", b"1").await.unwrap();
-        let (height, path) = whole(&cluster, number, vault).await;
+        let (height, path) = checked_snapshot(&cluster, number, vault).await;
         assert!(height >= written, "{height} of {written}");
         files.push((height, path));
     }
@@ -95,8 +95,8 @@ async fn vault_snapshot_can_be_imported() {
     let text = std::fs::read_to_string(&path).unwrap();
     assert_eq!(text.lines().count(), MANY + 4, "the expired entity is omitted");
     // A repeated request returns the same file, and another node's file has the same bytes.
-    assert_eq!(whole(&cluster, 2, vault).await, (height, path.clone()));
-    let (same, other) = whole(&cluster, 0, vault).await;
+    assert_eq!(checked_snapshot(&cluster, 2, vault).await, (height, path.clone()));
+    let (same, other) = checked_snapshot(&cluster, 0, vault).await;
     assert_eq!((same, std::fs::read_to_string(other).unwrap()), (height, text.clone()));
 
     let change = vec![set("text", b"new"), grant("doc:000000", "viewer", "user:b")];
@@ -104,7 +104,7 @@ async fn vault_snapshot_can_be_imported() {
     assert_eq!(exported(&tool, vault, &format!("--at-height {height}")), text);
     assert_ne!(exported(&tool, vault, ""), text);
     let path = path.display();
-    let imported = tool.json(&format!("{} {path}", on("import", copy)));
+    let imported = tool.json(&format!("{} {path}", vault_command("import", copy)));
     assert_eq!((&imported["entities"], &imported["relationships"]), (&4.into(), &MANY.into()));
     assert_eq!(exported(&tool, copy, ""), text);
 
@@ -118,7 +118,7 @@ async fn snapshot_through_cli(cluster: &Cluster, tool: &Tool, vault: VaultRef) {
     let mut heights = Vec::new();
     for round in 0..4_u8 {
         let height = cluster.node(0).put(vault, "round", &[round]).await.unwrap();
-        let reported = tool.json(&format!("{} --node 1", on("vault snapshot", vault)));
+        let reported = tool.json(&format!("{} --node 1", vault_command("vault snapshot", vault)));
         assert_eq!((&reported["height"], &reported["node"]), (&height.into(), &"1".into()));
         heights.push(height);
     }
@@ -127,7 +127,7 @@ async fn snapshot_through_cli(cluster: &Cluster, tool: &Tool, vault: VaultRef) {
         [format!("{name}.manifest"), name]
     });
     assert_eq!(names(&cluster.servers[1], vault), expected.collect(), "the newest three");
-    let reported = tool.json(&on("vault snapshot", vault));
+    let reported = tool.json(&vault_command("vault snapshot", vault));
     let path = Path::new(reported["path"].as_str().unwrap());
     let taken = tool.folder.join("taken.jsonl");
     let bytes = std::fs::read(path).unwrap();
@@ -150,7 +150,7 @@ async fn are_rejected(cluster: &Cluster, vault: VaultRef) {
 
 /// Snapshots of `_system`, and of a namespace's own entities, which a request without a vault refers to.
 async fn system_and_namespace_snapshots_work(cluster: &Cluster, vault: VaultRef) {
-    let (_, path) = whole(cluster, 0, VaultRef::SYSTEM).await;
+    let (_, path) = checked_snapshot(cluster, 0, VaultRef::SYSTEM).await;
     assert!(std::fs::read_to_string(path).unwrap().lines().count() > 4, "nodes, shards, vaults");
     let own = VaultRef { vault: VaultId(0), ..vault };
     let request = v1::CreateSnapshotRequest { namespace_id: wire(vault).0, vault_id: None };
@@ -165,7 +165,7 @@ async fn vault_snapshots_are_deleted_when_vault_is_purged() {
     let vaults = cluster.vaults("purged", 2).await;
     for number in 0..3 {
         for vault in &vaults {
-            whole(&cluster, number, *vault).await;
+            checked_snapshot(&cluster, number, *vault).await;
         }
     }
     delete_vault(&cluster.node(0), vaults[0]).await.unwrap();
@@ -178,7 +178,7 @@ async fn vault_snapshots_are_deleted_when_vault_is_purged() {
 }
 
 /// Retries a snapshot request while another one is in progress.
-async fn in_turn(
+async fn snapshot_with_retry(
     node: &Node,
     vault: VaultRef,
     time: Option<Duration>,
@@ -230,7 +230,7 @@ impl StoppedSnapshot {
     ) -> JoinHandle<Result<v1::CreateSnapshotResponse, Status>> {
         self.set(false).await;
         let node = self.cluster.node(0);
-        let request = tokio::spawn(async move { in_turn(&node, vault, None).await });
+        let request = tokio::spawn(async move { snapshot_with_retry(&node, vault, None).await });
         let is_begun =
             |found: &BTreeSet<_>| found.iter().any(|name: &String| name.ends_with(".part"));
         until("the snapshot has started", async || names(self.server(), vault), is_begun).await;
@@ -250,17 +250,18 @@ async fn vault_snapshot_leaves_no_files_when_interrupted() {
     let vaults = bench.cluster.vaults("unfinished", 3).await;
     let [late, deleted, killed] = vaults[..] else { panic!("{vaults:?}") };
     let node = bench.cluster.node(0);
-    // A client that disconnects. Until then, its request occupies the only slot.
+    // The client disconnects during the snapshot. Until then, its request occupies the only slot.
     let request = bench.begin(late).await;
     assert_rejected(snapshot(&node, killed).await, Code::ResourceExhausted, "OVERLOADED");
     request.abort();
     bench.assert_left_nothing(late).await;
-    // A deadline that expires meanwhile.
+    // The request's deadline expires during the snapshot.
     bench.set(false).await;
-    let rejected = in_turn(&node, late, Some(Duration::from_millis(500))).await.unwrap_err();
+    let rejected =
+        snapshot_with_retry(&node, late, Some(Duration::from_millis(500))).await.unwrap_err();
     assert!(matches!(rejected.code(), Code::DeadlineExceeded | Code::Cancelled), "{rejected:?}");
     bench.assert_left_nothing(late).await;
-    // A vault that is deleted meanwhile.
+    // The vault is deleted during the snapshot.
     let request = bench.begin(deleted).await;
     delete_vault(&node, deleted).await.unwrap();
     bench.set(true).await;
@@ -274,5 +275,5 @@ async fn vault_snapshot_leaves_no_files_when_interrupted() {
     bench.points.write("");
     bench.cluster.resume(0).await;
     assert!(names(bench.server(), killed).is_empty());
-    whole(&bench.cluster, 0, killed).await;
+    checked_snapshot(&bench.cluster, 0, killed).await;
 }

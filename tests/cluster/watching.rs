@@ -108,7 +108,7 @@ mod slow {
     const WINDOW_BYTES: u32 = 65_535;
 
     /// A client with a small flow-control window.
-    fn small(cluster: &Cluster) -> Node {
+    fn small_window_client(cluster: &Cluster) -> Node {
         let address = format!("http://{}", cluster.servers[0].address());
         let endpoint = Endpoint::from_shared(address).unwrap();
         let endpoint = endpoint.initial_stream_window_size(WINDOW_BYTES);
@@ -142,7 +142,8 @@ mod slow {
             include_values: true,
             ..about(vault)
         };
-        let unread = small(&cluster).ledger().watch_changes(changes(1)).await.unwrap();
+        let unread =
+            small_window_client(&cluster).ledger().watch_changes(changes(1)).await.unwrap();
         cluster.wait_metric(0, "ledger_slow_watches_total", |slow| slow == 1.0).await;
         let (mut unread, mut values) = (unread.into_inner(), Vec::new());
         let status = loop {

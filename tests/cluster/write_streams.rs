@@ -14,7 +14,7 @@ use tonic::Streaming;
 use super::harness::*;
 use super::proofs;
 
-/// More than a stream may have in flight, so that the server must pause and resume reading.
+/// Number of writes to send: more than a stream may have in flight, so that the server must pause and resume reading.
 const FLOOD: u64 = 3_000;
 
 struct Stream {
@@ -75,7 +75,7 @@ fn rejection(streamed: &Streamed) -> &v1::Refusal {
     }
 }
 
-fn counted(vault: VaultRef, client: &str, sequence: u64) -> v1::WriteRequest {
+fn counter_write(vault: VaultRef, client: &str, sequence: u64) -> v1::WriteRequest {
     let set = set(&format!("counted/{client}"), &sequence.to_be_bytes());
     sequenced_write(vault, client, sequence, set)
 }
@@ -124,7 +124,7 @@ async fn sequenced_writes_keep_their_order(node: &Node, vaults: &[VaultRef], cli
     for sequence in 1..=EACH {
         for (index, vault) in (0_u64..).zip(vaults) {
             let id = sequence * all + index;
-            stream.send(id, Some(counted(*vault, client, sequence)));
+            stream.send(id, Some(counter_write(*vault, client, sequence)));
         }
     }
     let replies = stream.take((EACH * all) as usize).await;
@@ -174,7 +174,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 const HELD_BYTES_MAX: u64 = 192 << 20;
 
 /// A write whose condition fails, which gives the largest response that a small write can have.
-fn heavy(vault: VaultRef, key: &str, correlation_id: u64) -> v1::WriteStreamRequest {
+fn large_response_write(vault: VaultRef, key: &str, correlation_id: u64) -> v1::WriteStreamRequest {
     let operation = set_if(key, &vec![1; HEAVY_BYTES], Some(Condition::NotExists(true)));
     let write = Some(write_request(vault, vec![operation]));
     v1::WriteStreamRequest { correlation_id, timeout_ms: 60_000, write }
@@ -196,7 +196,7 @@ async fn write_stream_applies_backpressure_to_client_that_does_not_read() {
     let mut replies = node.ledger().write_stream(outgoing).await.unwrap().into_inner();
     let mut sent = 0;
     while sent < HEAVY_FLOOD {
-        let sending = requests.send(heavy(vault, &key, sent));
+        let sending = requests.send(large_response_write(vault, &key, sent));
         match tokio::time::timeout(WAIT_TIMEOUT, sending).await {
             Ok(taken) => taken.unwrap(),
             Err(_) => break,
@@ -206,7 +206,7 @@ async fn write_stream_applies_backpressure_to_client_that_does_not_read() {
     assert!(sent < HEAVY_FLOOD / 2, "{sent} writes were accepted although no response was read");
     let grown = peak_bytes(server) - before;
     assert!(grown < HELD_BYTES_MAX, "{grown} bytes for one client");
-    // On the same connection and on another one.
+    // Other writes still succeed, both on the same connection and on another one.
     for node in [&node, &cluster.node(0)] {
         node.put(vault, "meanwhile", b"1").await.unwrap();
         let mut stream = Stream::open(node).await;
@@ -217,7 +217,7 @@ async fn write_stream_applies_backpressure_to_client_that_does_not_read() {
     let all = sent + 100;
     let sending = async {
         for number in sent..all {
-            requests.send(heavy(vault, &key, number)).await.unwrap();
+            requests.send(large_response_write(vault, &key, number)).await.unwrap();
         }
         drop(requests);
     };

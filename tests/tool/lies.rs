@@ -68,8 +68,8 @@ fn forked(blocks: u64) -> Log {
     log
 }
 
-/// The honest log's content under another vault ID or log epoch.
-fn posing(vault: VaultRef, log_epoch: u64) -> Log {
+/// Builds a log with the honest content but another vault ID or log epoch.
+fn log_with_other_origin(vault: VaultRef, log_epoch: u64) -> Log {
     let mut log = Log::new(vault);
     log.vault.origin.log_epoch = log_epoch;
     log.commit(&[entity("config", b"{}")]);
@@ -78,7 +78,7 @@ fn posing(vault: VaultRef, log_epoch: u64) -> Log {
 }
 
 /// Applies `change` to the honest responses that `get` and `history` receive for the vault.
-fn in_reads(scene: &Scene, change: impl Fn(&mut VerifiedRead) + Send + Sync + 'static) {
+fn tamper_with_reads(scene: &Scene, change: impl Fn(&mut VerifiedRead) + Send + Sync + 'static) {
     let cluster = honest(TIP);
     scene.node.verified.reply(move |_, request| {
         let mut reply = cluster.reply(request);
@@ -91,7 +91,7 @@ fn in_reads(scene: &Scene, change: impl Fn(&mut VerifiedRead) + Send + Sync + 's
     });
 }
 
-fn in_receipts(scene: &Scene, change: impl Fn(&mut Receipt) + Send + Sync + 'static) {
+fn tamper_with_receipts(scene: &Scene, change: impl Fn(&mut Receipt) + Send + Sync + 'static) {
     let cluster = honest(TIP);
     scene.node.receipts.reply(move |_, request| {
         let mut receipt = Receipt::decode(&cluster.receipt(request).package).unwrap();
@@ -101,7 +101,7 @@ fn in_receipts(scene: &Scene, change: impl Fn(&mut Receipt) + Send + Sync + 'sta
 }
 
 /// Limits list pages to three items, and applies `change` to the honest first page.
-fn in_lists(scene: &Scene, change: impl Fn(&mut VerifiedList) + Send + Sync + 'static) {
+fn tamper_with_lists(scene: &Scene, change: impl Fn(&mut VerifiedList) + Send + Sync + 'static) {
     let cluster = honest(TIP);
     scene.node.lists.reply(move |_, request| {
         let request = v1::VerifiedListRequest { limit: 3, ..request.clone() };
@@ -116,7 +116,7 @@ fn in_lists(scene: &Scene, change: impl Fn(&mut VerifiedList) + Send + Sync + 's
 }
 
 /// Truncates list responses, so that they are not valid proofs.
-fn cut_short(scene: &Scene) {
+fn truncate_lists(scene: &Scene) {
     let cluster = honest(TIP);
     scene.node.lists.reply(move |_, request| {
         let mut reply = cluster.list(request);
@@ -145,7 +145,7 @@ const LIES: &[Lie] = &[
         words: "block header has height 1, expected 3",
         report: |scene| {
             let (header, path) = honest(TIP).vault.lock().block(1);
-            in_reads(scene, move |read| {
+            tamper_with_reads(scene, move |read| {
                 (read.block.header, read.block.header_path) = (header, path.clone());
             });
         },
@@ -156,26 +156,28 @@ const LIES: &[Lie] = &[
         words: "proof of key 0: computed root does not match the state root",
         report: |scene| {
             let stale = honest(2).vault.lock().read(&[StateKey::entity("config")], None);
-            in_reads(scene, move |read| read.items.clone_from(&stale.items));
+            tamper_with_reads(scene, move |read| read.items.clone_from(&stale.items));
         },
     },
     Lie {
         name: "a stale value under a new checkpoint",
         lines: GET,
         words: "value of key 0 does not match its committed hash",
-        report: |scene| in_reads(scene, |read| read.items[0].value = Some(b"{}".to_vec())),
+        report: |scene| tamper_with_reads(scene, |read| read.items[0].value = Some(b"{}".to_vec())),
     },
     Lie {
         name: "another vault's proof",
         lines: &PROVED,
         words: "checkpoint belongs to log test.ledger/ns/7/vault/8/0, expected test.ledger/ns/7/vault/9/0",
-        report: |scene| with_vault(posing(VaultRef::new(7, 8), 0)).serve(&scene.node),
+        report: |scene| {
+            with_vault(log_with_other_origin(VaultRef::new(7, 8), 0)).serve(&scene.node)
+        },
     },
     Lie {
         name: "a log of another epoch, to bypass the stored checkpoint",
         lines: &PROVED,
         words: "log epoch is 1, not 0: history may have been lost",
-        report: |scene| with_vault(posing(VAULT, 1)).serve(&scene.node),
+        report: |scene| with_vault(log_with_other_origin(VAULT, 1)).serve(&scene.node),
     },
     Lie {
         name: "a rolled-back checkpoint",
@@ -187,7 +189,7 @@ const LIES: &[Lie] = &[
         name: "an absence forged by leaving the value out",
         lines: GET,
         words: "key 0 is present but has no value",
-        report: |scene| in_reads(scene, |read| read.items[0].value = None),
+        report: |scene| tamper_with_reads(scene, |read| read.items[0].value = None),
     },
     Lie {
         name: "an absence forged with the leaf of another key",
@@ -195,7 +197,7 @@ const LIES: &[Lie] = &[
         words: "leaf key diverges from the requested key",
         report: |scene| {
             let other = honest(TIP).vault.lock().read(&[StateKey::entity("c")], None).items;
-            in_reads(scene, move |read| {
+            tamper_with_reads(scene, move |read| {
                 read.items[0].value = None;
                 read.items[0].proof = other[0].proof.clone();
             });
@@ -206,7 +208,7 @@ const LIES: &[Lie] = &[
         lines: LIST,
         words: "invalid list proof: computed root does not match",
         report: |scene| {
-            in_lists(scene, |list| {
+            tamper_with_lists(scene, |list| {
                 let ListProof::Page(proof) = &mut list.page.proof else { panic!("not a page") };
                 proof.leaves.remove(1);
                 list.page.values.remove(1);
@@ -217,14 +219,14 @@ const LIES: &[Lie] = &[
         name: "a list item with a forged value",
         lines: LIST,
         words: "does not match its committed hash",
-        report: |scene| in_lists(scene, |list| list.page.values[1] = b"forged".to_vec()),
+        report: |scene| tamper_with_lists(scene, |list| list.page.values[1] = b"forged".to_vec()),
     },
-    Lie { name: "a truncated response", lines: LIST, words: "malformed", report: cut_short },
+    Lie { name: "a truncated response", lines: LIST, words: "malformed", report: truncate_lists },
     Lie {
         name: "a changed transaction in a receipt",
         lines: RECEIPT,
         words: "invalid inclusion proof for the transaction",
-        report: |scene| in_receipts(scene, |receipt| receipt.transaction[20] ^= 1),
+        report: |scene| tamper_with_receipts(scene, |receipt| receipt.transaction[20] ^= 1),
     },
     Lie {
         name: "the receipt of another block",
@@ -232,7 +234,7 @@ const LIES: &[Lie] = &[
         words: "block header has height 3, expected 2",
         report: |scene| {
             let other = honest(TIP).vault.lock().receipt(3, 1, Some(TIP + 1));
-            in_receipts(scene, move |receipt| *receipt = other.clone());
+            tamper_with_receipts(scene, move |receipt| *receipt = other.clone());
         },
     },
     Lie {
@@ -249,8 +251,8 @@ const LIES: &[Lie] = &[
     },
 ];
 
-/// Returns a scene in which every verifying command has accepted one honest response.
-async fn scene_of_one() -> Scene {
+/// Returns a fixture in which every verifying command has accepted one honest response.
+async fn fixture_with_trusted_state() -> Scene {
     let scene = Scene::new(&bundle()).await;
     honest(TIP).serve(&scene.node);
     PROVED.iter().for_each(|line| assert_trusted(&scene, line));
@@ -281,7 +283,7 @@ fn assert_rejected(scene: &Scene, name: &str, line: &str, words: &str) -> ToolOu
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forged_responses_are_rejected_with_precise_errors() {
-    let scene = scene_of_one().await;
+    let scene = fixture_with_trusted_state().await;
     for Lie { name, lines, words, report } in LIES {
         report(&scene);
         for line in *lines {
@@ -300,7 +302,7 @@ fn evidence(output: &ToolOutput) -> PathBuf {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn fork_evidence_keeps_both_checkpoints() {
-    let scene = scene_of_one().await;
+    let scene = fixture_with_trusted_state().await;
     // The fork is either as long as the known history, or longer with an internally valid consistency proof.
     for (name, blocks) in [("a fork of the same length", TIP), ("a longer fork", TIP + 2)] {
         with_vault(forked(blocks)).serve(&scene.node);
@@ -405,7 +407,7 @@ async fn expired_entity_in_idle_vault_is_shown_absent() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn truncated_list_is_not_reported_complete() {
-    let scene = scene_of_one().await;
+    let scene = fixture_with_trusted_state().await;
     let cluster = honest(TIP);
     scene.node.lists.reply(move |_, request| {
         let mut reply = cluster.list(&v1::VerifiedListRequest { limit: 2, ..request.clone() });
@@ -420,7 +422,7 @@ async fn truncated_list_is_not_reported_complete() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unavailable_node_is_not_a_verification_failure() {
-    let scene = scene_of_one().await;
+    let scene = fixture_with_trusted_state().await;
     let gone = || Status::unavailable("the node stops");
     scene.node.verified.reply(move |_, _| Err(gone()));
     scene.node.lists.reply(move |_, _| Err(gone()));

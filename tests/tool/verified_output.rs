@@ -33,14 +33,14 @@ const QUERIES: [(&str, &str); 9] = [
     ("checkpoint", "newest checkpoint"),
 ];
 
-/// An honest cluster in which the vault's namespace is `acme`, behind a node that maps every name to `rival`.
-async fn scene() -> (Scene, Arc<Cluster>) {
+/// Starts an honest cluster whose vault is in namespace `acme`, behind a node that resolves every name to `rival`.
+async fn lying_resolver_fixture() -> (Scene, Arc<Cluster>) {
     let grant = |relation| (StateKey::by_resource("d:1", relation, "u:1"), Vec::new());
-    scene_with(&[grant("owner"), grant("viewer")]).await
+    lying_resolver_fixture_with(&[grant("owner"), grant("viewer")]).await
 }
 
-/// Like `scene`, with the given content in block 2.
-async fn scene_with(block: &[(StateKey, Vec<u8>)]) -> (Scene, Arc<Cluster>) {
+/// Starts the fixture with the lying name resolver, and puts the given content in block 2 of the vault.
+async fn lying_resolver_fixture_with(block: &[(StateKey, Vec<u8>)]) -> (Scene, Arc<Cluster>) {
     let scene = Scene::new(&bundle()).await;
     let cluster = Cluster::at(&[(1, scene.address())]);
     cluster.name_namespace(VAULT.namespace, "acme");
@@ -77,7 +77,7 @@ fn assert_shows(scene: &Scene, line: &str, query: &str, time: &str) -> (String, 
 async fn results_show_query_proved_namespace_and_block_time() {
     // The fixture stores no keys by subject, so an audit would not accept its relationships.
     let (scene, cluster) =
-        scene_with(&["a", "b"].map(|key| (StateKey::entity(key), vec![1]))).await;
+        lying_resolver_fixture_with(&["a", "b"].map(|key| (StateKey::entity(key), vec![1]))).await;
     for (line, query) in QUERIES.into_iter().chain([("audit", "replay of all blocks")]) {
         let line = format!("{line} -n acme");
         let (text, json) = assert_shows(&scene, &line, query, &block_time(&cluster));
@@ -88,7 +88,7 @@ async fn results_show_query_proved_namespace_and_block_time() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn verify_prints_proven_content() {
-    let (scene, cluster) = scene().await;
+    let (scene, cluster) = lying_resolver_fixture().await;
     let time = block_time(&cluster);
     // The filter is not part of the proof.
     let filtered = ("list relationships --relation owner", "relationships");
@@ -106,7 +106,7 @@ async fn verify_prints_proven_content() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn limited_list_is_marked_partial() {
-    let (scene, cluster) = scene().await;
+    let (scene, cluster) = lying_resolver_fixture().await;
     let line = "list relationships --limit 1";
     let (text, json) = assert_shows(&scene, line, "relationships", &block_time(&cluster));
     assert!(text.contains("\nverified: only the first 1 (--limit) relationships in"), "{text}");
@@ -116,7 +116,7 @@ async fn limited_list_is_marked_partial() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stored_data_cannot_pose_as_a_result() {
-    let (scene, cluster) = scene().await;
+    let (scene, cluster) = lying_resolver_fixture().await;
     let key = StateKey::entity("verified: all 0 relationships in vault 1/1");
     cluster
         .vault
@@ -130,7 +130,7 @@ async fn stored_data_cannot_pose_as_a_result() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forged_name_proof_is_rejected_by_every_command() {
-    let (scene, cluster) = scene().await;
+    let (scene, cluster) = lying_resolver_fixture().await;
     let rival = cluster.system.lock().read(&[StateKey::entity("namespace-name/rival")], None);
     scene.node.verified.reply(move |_, request| {
         let mut reply = cluster.reply(request);
@@ -155,7 +155,7 @@ async fn forged_name_proof_is_rejected_by_every_command() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_cannot_hide_numeric_namespace_name() {
-    let (scene, cluster) = scene().await;
+    let (scene, cluster) = lying_resolver_fixture().await;
     cluster.name_namespace(RIVAL, "7");
     let not_found = || rejection(Code::NotFound, "NAMESPACE_NOT_FOUND", &[], None);
     scene.node.namespaces_by_name.reply(move |_, _| Err(not_found()));
@@ -177,7 +177,7 @@ async fn node_cannot_hide_numeric_namespace_name() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn history_marks_unverified_claims() {
-    let (scene, cluster) = scene().await;
+    let (scene, cluster) = lying_resolver_fixture().await;
     let time = block_time(&cluster);
     cluster.vault.lock().commit(&[(StateKey::entity("config"), b"new".to_vec())]);
     let text = scene.reports("history --key config");
@@ -192,7 +192,7 @@ async fn history_marks_unverified_claims() {
         text.contains("not verified: a node reports that earlier versions are not retained"),
         "{text}"
     );
-    // Even without rows, the summary rests on a proof.
+    // Even a history without rows requires a valid proof.
     scene.node.verified.reply(|_, _| Ok(v1::VerifiedGetResponse::default()));
     assert_eq!(scene.run("history -n id:7 --key config --limit 0").exit_code, Some(2));
 }
@@ -211,7 +211,7 @@ fn serve_snapshots(scene: &Scene, cluster: &Arc<Cluster>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshot_omits_only_vaults_that_are_proved_deleted() {
-    let (scene, cluster) = scene().await;
+    let (scene, cluster) = lying_resolver_fixture().await;
     serve_snapshots(&scene, &cluster);
     // The fake node does not serve `ListVaults` at all.
     scene.reports("snapshot create whole.tar.gz");

@@ -30,18 +30,18 @@ const MEMORY: u64 = 64 * MIB;
 /// Maximum growth of a node's memory: the requests, what the allocator keeps of them, and the store's buffers, which
 /// honest writes fill.
 const GROWTH_MAX: u64 = 6 * MEMORY;
-/// Limits so low that few connections reach them.
+/// Settings that lower the limits so that a few connections reach them.
 const SETTINGS: [(&str, &str); 3] = [
     ("LEDGER_REQUEST_MEMORY_LIMIT", "64MiB"),
     ("LEDGER_MAX_CONNECTIONS", "400"),
     ("LEDGER_CLIENT_SHARE_PERCENT", "60"),
 ];
 /// Connections in a flood: more than the limit per address.
-const CROWD: usize = 300;
+const FLOOD_CONNECTIONS: usize = 300;
 /// Requests per connection in an attack.
 const REQUESTS: usize = 50;
 /// Requests per connection in CPU-bound attacks. Fewer, because the nodes share a small machine with the attackers.
-const FEW: usize = 10;
+const CPU_BOUND_REQUESTS: usize = 10;
 const HOLD_TIME: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(50);
 /// Timeout for any further attack to complete. Generous, so that slow machines pass.
@@ -117,9 +117,10 @@ impl Attack {
             }
             Attack::Crowds => {
                 let _crowds = [
-                    Crowd::open(on.grpc, ELSEWHERE, CROWD, GREETING).await?,
-                    Crowd::open(on.http, ELSEWHERE, CROWD, PARTIAL_HTTP_REQUEST).await?,
-                    Crowd::open(on.grpc, Ipv4Addr::LOCALHOST, CROWD, b"").await?,
+                    Crowd::open(on.grpc, ELSEWHERE, FLOOD_CONNECTIONS, GREETING).await?,
+                    Crowd::open(on.http, ELSEWHERE, FLOOD_CONNECTIONS, PARTIAL_HTTP_REQUEST)
+                        .await?,
+                    Crowd::open(on.grpc, Ipv4Addr::LOCALHOST, FLOOD_CONNECTIONS, b"").await?,
                 ];
                 tokio::time::sleep(HOLD_TIME).await;
             }
@@ -155,8 +156,12 @@ async fn join_without_credentials(on: &Victim) -> Result<(), Broken> {
 /// Queries vaults that do not exist, and waits for all requests to finish.
 async fn query_missing_vaults(on: &Victim) -> Result<(), Broken> {
     let node = Node::from(ELSEWHERE, &on.grpc.to_string());
-    let mut requests =
-        request_cosignatures_for_missing_vaults(&node, &Default::default(), FEW as u64).await?;
+    let mut requests = request_cosignatures_for_missing_vaults(
+        &node,
+        &Default::default(),
+        CPU_BOUND_REQUESTS as u64,
+    )
+    .await?;
     while requests.join_next().await.is_some() {}
     Ok(())
 }
@@ -165,7 +170,7 @@ async fn query_missing_vaults(on: &Victim) -> Result<(), Broken> {
 async fn name_addresses(on: &Victim) -> Result<(), Broken> {
     let (to, mut streams) = (on.grpc.to_string(), Vec::new());
     let probed = try_probe(&to).await?;
-    for _ in 0..FEW {
+    for _ in 0..CPU_BOUND_REQUESTS {
         let mut peer = unknown_peers::Attacker::of(&probed, &on.trap.to_string());
         // Each new ID makes the node query its peers.
         peer.identity.node_id = 1_000_000 + u64::from(rand::random::<u32>());
@@ -184,7 +189,7 @@ async fn pose_as_forwarder(on: &Victim) -> Result<(), Broken> {
     let (attacker, pass) = (Line::open_from(on.grpc, ELSEWHERE).await?, forged_token());
     let headers = [("ledger-forwarded", "1"), ("ledger-forwarded-by", pass.as_str())];
     let mut ended = JoinSet::new();
-    for _ in 0..FEW {
+    for _ in 0..CPU_BOUND_REQUESTS {
         let (reply, mut body) = attacker.begin("/ledger.v1.WriteService/Write", &headers).await?;
         // The server may have rejected the request already.
         let _ = body.send_data(on.write.clone(), true);
@@ -197,14 +202,14 @@ async fn pose_as_forwarder(on: &Victim) -> Result<(), Broken> {
 }
 
 /// All attacks running against all nodes. They stop when this is dropped.
-struct Siege {
+struct RunningAttacks {
     _attackers: JoinSet<()>,
     /// Number of completed attacks, by node.
     done: Vec<Arc<AtomicUsize>>,
 }
 
-impl Siege {
-    fn begin(victims: &[Victim]) -> Siege {
+impl RunningAttacks {
+    fn begin(victims: &[Victim]) -> RunningAttacks {
         let (mut attackers, mut done, packed) = (JoinSet::new(), Vec::new(), bomb(5));
         for victim in victims {
             for attack in ATTACKS {
@@ -213,7 +218,7 @@ impl Siege {
                 attackers.spawn(repeat(attack, victim.clone(), packed.clone(), count));
             }
         }
-        Siege { _attackers: attackers, done }
+        RunningAttacks { _attackers: attackers, done }
     }
 
     fn counts(&self) -> Vec<usize> {
@@ -354,7 +359,7 @@ impl AttackFixture {
 #[ignore = "make test-all"]
 async fn nodes_survive_concurrent_hostile_clients() {
     let besieged = AttackFixture::start().await;
-    let siege = Siege::begin(&besieged.victims);
+    let siege = RunningAttacks::begin(&besieged.victims);
     besieged.p99("during the attacks", siege.wait(&besieged)).await;
     drop(siege);
     assert_unharmed(&besieged.results().await, &BTreeSet::new(), GROWTH_MAX);
@@ -368,7 +373,7 @@ async fn soak() {
     let time = Duration::from_secs(60) * minutes.parse::<u32>().expect("minutes are a number");
     let besieged = AttackFixture::start().await;
     let quiet = besieged.p99("quiet", tokio::time::sleep(ROUNDS)).await;
-    let siege = Siege::begin(&besieged.victims);
+    let siege = RunningAttacks::begin(&besieged.victims);
     let (begun, mut not_ready) = (Instant::now(), BTreeSet::new());
     let attacked = async {
         while begun.elapsed() < time {

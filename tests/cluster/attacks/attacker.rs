@@ -55,7 +55,7 @@ pub(crate) async fn end_of(mut body: RecvStream) -> Result<Status, Broken> {
     Ok(status.ok_or("the response ended without a status")?)
 }
 
-/// A message with a few kilobytes compressed and millions of elements uncompressed: `field` repeated, each time empty.
+/// Builds a decompression bomb: a few kilobytes that expand to millions of empty occurrences of `field`.
 pub(crate) fn bomb(field: u8) -> Bytes {
     let unpacked = [field << 3 | 2, 0].repeat(REQUEST_BYTES_MAX / 2);
     let mut packer = GzEncoder::new(Vec::new(), Compression::best());
@@ -95,7 +95,7 @@ impl HeldBodies {
         let (mut ended, mut bodies) = (JoinSet::new(), Vec::new());
         for _ in 0..count {
             let (reply, mut body) = line.begin(path, &[]).await?;
-            // Sent as flow control allows.
+            // The body is sent as flow control allows.
             let _ = body.send_data(frame.clone(), false);
             ended.spawn(status_of(reply));
             bodies.push(body);
@@ -151,7 +151,7 @@ impl Crowd {
         let mut connections = Vec::new();
         for _ in 0..count {
             let connection = connect(to, from).await?;
-            // Fails if the server has already closed it.
+            // The write fails if the server has already closed the connection.
             let _ = connection.try_write(greeting);
             connections.push(connection);
         }

@@ -36,7 +36,7 @@ pub(crate) fn assert_unharmed(nodes: &[NodeResult], not_ready: &BTreeSet<String>
 pub(crate) struct Latencies {
     pub(crate) quiet: Duration,
     pub(crate) during: Duration,
-    /// Measured starting ten seconds after the attacks.
+    /// The p99 latency after the attacks, measured from ten seconds after they end.
     pub(crate) after: Duration,
 }
 

@@ -21,12 +21,12 @@ const TIMEOUT_MS: u64 = 10_000;
 /// Number of requests per method with random changes of bytes.
 const MUTATIONS: usize = 40;
 /// Name of a valid request.
-const SOUND: &str = "as it should be";
+const VALID_CASE_NAME: &str = "as it should be";
 /// Prefix of the names of requests that follow the first message of a stream.
 pub(crate) const AFTER_BEGIN: &str = "after the beginning, ";
 /// Placeholder text that is replaced by invalid UTF-8 of the same length.
 const MARK: &[u8; 7] = b"\x01\x02BAD\x02\x01";
-const NO_TEXT: &[u8; 7] = b"\xff\xfe\xc0\x80\xed\xa0\x80";
+const INVALID_UTF8: &[u8; 7] = b"\xff\xfe\xc0\x80\xed\xa0\x80";
 
 /// A request as sent over the wire.
 #[derive(Clone, Debug)]
@@ -71,7 +71,7 @@ impl Maker {
         // field, because an empty request could refer to the node itself.
         let sample = self.sample(request, 0);
         if self.names.is_real || request.fields().len() > 0 {
-            cases.push(whole(SOUND.to_owned(), &sample));
+            cases.push(whole(VALID_CASE_NAME.to_owned(), &sample));
         }
         if self.names.is_real {
             cases.push(whole("nothing".to_owned(), &DynamicMessage::new(request.clone())));
@@ -80,7 +80,7 @@ impl Maker {
             let is_marked = what.ends_with("no UTF-8");
             let mut case = whole(what, &message);
             if is_marked {
-                case = Case { body: unmarked(&case.body), is_malformed: true, ..case };
+                case = Case { body: with_invalid_utf8(&case.body), is_malformed: true, ..case };
             }
             cases.push(case);
         }
@@ -113,14 +113,18 @@ impl Maker {
         let mut cases = Vec::new();
         for field in oneof.fields().filter(|field| Some(field) != begin.as_ref()) {
             let Kind::Message(inner) = field.kind() else { continue };
-            let mut tried = vec![(SOUND.to_owned(), self.sample(&inner, 1))];
+            let mut tried = vec![(VALID_CASE_NAME.to_owned(), self.sample(&inner, 1))];
             tried.extend(self.variants(&inner, 1));
             for (what, message) in tried {
                 let mut body = frame(&self.sample(request, 0).encode_to_vec()).to_vec();
                 let mut next = DynamicMessage::new(request.clone());
                 next.set_field(&field, Value::Message(message));
                 let next = frame(&next.encode_to_vec());
-                body.extend(if what.ends_with("no UTF-8") { unmarked(&next) } else { next });
+                body.extend(if what.ends_with("no UTF-8") {
+                    with_invalid_utf8(&next)
+                } else {
+                    next
+                });
                 let what = format!("{AFTER_BEGIN}{}, {what}", field.name());
                 cases.push(Case { what, body: body.into(), is_malformed: false });
             }
@@ -159,7 +163,7 @@ impl Maker {
                 chosen.push(oneof.name().to_owned());
             }
             if depth < DEPTH_MAX && !field.is_map() {
-                let one = self.plausible(&field, depth);
+                let one = self.valid_value(&field, depth);
                 let value = if field.is_list() { Value::List(vec![one]) } else { one };
                 message.set_field(&field, value);
             }
@@ -168,7 +172,7 @@ impl Maker {
     }
 
     /// A valid value of a field.
-    fn plausible(&mut self, field: &FieldDescriptor, depth: usize) -> Value {
+    fn valid_value(&mut self, field: &FieldDescriptor, depth: usize) -> Value {
         match field.kind() {
             Kind::String if field.name().contains("token") => Value::String(String::new()),
             Kind::String => Value::String(format!("hostile-{}", self.count)),
@@ -177,7 +181,7 @@ impl Maker {
             Kind::Bytes => Value::Bytes(self.bytes(16)),
             Kind::Message(inner) => Value::Message(self.sample(&inner, depth + 1)),
             Kind::Bool => Value::Bool(true),
-            // Long enough that the content decides the result, not the timeout.
+            // Use a timeout long enough that the request's content decides the result.
             Kind::Uint64 if field.name() == "timeout_ms" => Value::U64(TIMEOUT_MS),
             // No node, shard or height has this number.
             _ if !self.names.is_real => number(&field.kind(), i64::MAX),
@@ -191,7 +195,7 @@ impl Maker {
         bytes.into()
     }
 
-    /// The valid request with one field changed, for each field at any depth and each hostile value.
+    /// Generates variants of a valid request: one for each field, at any depth, and each hostile value.
     fn variants(&mut self, of: &MessageDescriptor, depth: usize) -> Vec<(String, DynamicMessage)> {
         let mut variants = Vec::new();
         if depth >= DEPTH_MAX {
@@ -211,7 +215,7 @@ impl Maker {
                 variants.push((format!("{}{what}", field.name()), message));
             }
             if field.is_list() {
-                let one = self.plausible(&field, depth);
+                let one = self.valid_value(&field, depth);
                 let mut message = self.sample(of, depth);
                 message.set_field(&field, Value::List(vec![one; ELEMENTS_MANY]));
                 variants.push((format!("{} {ELEMENTS_MANY} times", field.name()), message));
@@ -354,9 +358,9 @@ fn number(kind: &Kind, value: i64) -> Value {
 }
 
 /// Replaces the placeholder by invalid UTF-8.
-fn unmarked(body: &[u8]) -> Bytes {
+fn with_invalid_utf8(body: &[u8]) -> Bytes {
     let at = body.windows(MARK.len()).position(|window| window == MARK).expect("a mark");
     let mut bytes = body.to_vec();
-    bytes[at..at + MARK.len()].copy_from_slice(NO_TEXT);
+    bytes[at..at + MARK.len()].copy_from_slice(INVALID_UTF8);
     bytes.into()
 }

@@ -89,7 +89,7 @@ async fn metadata_list_page(node: &Node, of: &str, token: &[u8]) -> Result<Vec<u
     }
 }
 
-/// The token with each byte changed in two ways, truncated at each byte, and with bytes appended.
+/// Returns corruptions of a token: each byte changed in two ways, each truncation, and appended bytes.
 fn corrupt(token: &[u8], is_text: bool) -> Vec<Vec<u8>> {
     let mut all = Vec::new();
     for at in 0..token.len() {

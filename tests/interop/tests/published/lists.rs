@@ -26,7 +26,7 @@ async fn fill(client: &LedgerClient, namespace: i64, vault: i64) -> u64 {
 }
 
 /// Lists all entities page by page. Returns the entities and the size of each page.
-async fn whole(
+async fn list_all_pages(
     client: &LedgerClient,
     namespace: i64,
     opts: ListEntitiesOpts,
@@ -53,7 +53,7 @@ async fn list_of_12000_items_is_complete_and_ordered() {
     for node in 0..3 {
         let client = world.client(node, "reader").await;
         let all = || ListEntitiesOpts::with_prefix("item/").vault(vault).linearizable();
-        // A client that ignores the token gets one page, and the information that there is more.
+        // A client that ignores the page token gets only the first page, marked as incomplete.
         let page = client.list_entities(world.namespace, all().limit(PAGE as u32)).await.unwrap();
         assert_eq!(keys(&page.items), expected[..PAGE]);
         assert!(page.has_next_page() && page.block_height == height);
@@ -61,7 +61,8 @@ async fn list_of_12000_items_is_complete_and_ordered() {
         assert_eq!(keys(&default.items), expected[..100]);
         for (limit, sizes) in [(PAGE, vec![PAGE, ITEMS - PAGE]), (5_000, vec![5_000, 5_000, 2_000])]
         {
-            let (items, found) = whole(&client, world.namespace, all().limit(limit as u32)).await;
+            let (items, found) =
+                list_all_pages(&client, world.namespace, all().limit(limit as u32)).await;
             assert_eq!(
                 (keys(&items), found),
                 (expected.iter().map(String::as_str).collect(), sizes)
@@ -92,6 +93,6 @@ async fn pages_show_one_height(world: &World, client: &LedgerClient, vault: i64,
         (expected.iter().map(String::as_str).collect(), height)
     );
     let past = opts().at_height(1);
-    let (past, _) = whole(client, world.namespace, past).await;
+    let (past, _) = list_all_pages(client, world.namespace, past).await;
     assert_eq!(past.len(), 1_000);
 }

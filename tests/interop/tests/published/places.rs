@@ -114,7 +114,7 @@ async fn vault_with_chosen_id_is_created_by_first_write() {
     let list = || ListEntitiesOpts::with_prefix("").vault(CHOSEN).linearizable();
     let page = client.list_entities(place.0, list()).await.unwrap();
     assert_eq!((page.items.len(), page.block_height), (0, 0));
-    // Several writers at once, through every node: one of them creates it.
+    // Write concurrently through every node. One of the writes creates the vault.
     let mut writers = Vec::new();
     for node in 0..3 {
         let client = world.client(node, &format!("engine-{node}")).await;
