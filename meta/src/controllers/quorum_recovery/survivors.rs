@@ -205,6 +205,12 @@ pub fn recover_system(
     Ok(Ok(()))
 }
 
+/// The survivor on which `_system` continues. If the only voter survives, an earlier attempt has already chosen it. A
+/// learner that has caught up with it must not continue as well, or `_system` would split.
+fn system_keeper<'a>(survivors: &'a [Survivor], voters: &[u64]) -> Option<&'a Survivor> {
+    survivors.iter().max_by_key(|&one| (voters == [one.replica_id.0], one))
+}
+
 /// Decides from the responses of the other replicas whether the local replica of `_system` may continue alone.
 fn system_recovery(
     local: &dyn NodeView,
@@ -229,7 +235,7 @@ fn system_recovery(
     let entity = directory.shard(shard).filter(|one| !VoterSets::of(one).has_majority(&alive));
     let entity = entity.ok_or(PlanBlocker::MajorityAlive { shard })?;
     // Ties are broken deterministically, or two replicas with the same log would both continue.
-    match survivors.iter().max() {
+    match system_keeper(&survivors, &status.conf_state.voters) {
         Some(best) if best.node == local.id() => {}
         Some(best) => return Err(PlanBlocker::OtherReplicaAhead { shard, node: best.node }),
         None => return Err(PlanBlocker::ShardLost { shard }),
@@ -274,6 +280,15 @@ mod tests {
             survivors[0].node
         };
         assert_eq!((best(ShardId::SYSTEM), best(ShardId(1))), (NodeId(1), NodeId(2)));
+    }
+
+    #[test]
+    fn learner_does_not_recover_system_while_its_only_voter_survives() {
+        let log_end = LogPosition { term: 2, index: 9, command_ns: 0 };
+        let survivors =
+            [1, 2].map(|id| Survivor { log_end, replica_id: ReplicaId(id), node: NodeId(id) });
+        let keeper = |voters| system_keeper(&survivors, voters).map(|one| one.node.0);
+        assert_eq!([keeper(&[1]), keeper(&[3]), keeper(&[1, 3, 4])], [Some(1), Some(2), Some(2)]);
     }
 
     #[test]
