@@ -115,16 +115,8 @@ impl World {
         let eligible = self.eligible_nodes();
         match *blocker {
             PlanBlocker::NoMajority { alive, voters, .. } => {
-                let (running, down): (Vec<_>, Vec<&ShardReplica>) =
-                    shard.replicas.iter().partition(|one| self.is_running(one.node));
-                // A voter that has lost a part of its rows may be unable to help without those that are down.
-                let is_damaged = |one: &&&ShardReplica| {
-                    one.in_old_set
-                        && !self.is_intact(shard.id, (one.replica_id, self.place_of(one.node)))
-                };
-                let unavailable = down.len() + running.iter().filter(is_damaged).count();
-                self.lacks_quorum(shard)
-                    || (!down.is_empty() && (1..=unavailable).contains(&(voters - alive)))
+                let down = shard.replicas.iter().filter(|one| !self.is_running(one.node)).count();
+                (1..=down).contains(&(voters - alive)) || (down > 0 && self.lacks_quorum(shard))
             }
             PlanBlocker::NoEligibleNode { .. } => {
                 let spare = eligible.iter().filter(|&&node| shard.replica_on(node).is_none());
@@ -143,10 +135,19 @@ impl World {
         }
     }
 
-    /// True if one of a shard's voter sets has no quorum on running nodes.
+    /// True if one of a shard's voter sets has no quorum on running nodes. A voter that has lost a part of its rows
+    /// does not count, because it may be unable to recover without those that are down.
     fn lacks_quorum(&self, shard: &ShardEntity) -> bool {
-        let running = |set: &[NodeId]| set.iter().filter(|&&node| self.is_running(node)).count();
-        shard.voter_sets().iter().any(|set| 2 * running(set) <= set.len())
+        let is_available = |&&node: &&NodeId| {
+            let is_damaged = |one: &ShardReplica| {
+                one.in_old_set && !self.is_intact(shard.id, (one.replica_id, self.place_of(node)))
+            };
+            self.is_running(node) && !shard.replica_on(node).is_some_and(is_damaged)
+        };
+        shard
+            .voter_sets()
+            .iter()
+            .any(|set| 2 * set.iter().filter(is_available).count() <= set.len())
     }
 
     /// True if a shard lacks a quorum in a voter set that still includes an abandoned replica. The planner cannot see
