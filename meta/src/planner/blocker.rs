@@ -41,7 +41,10 @@ pub enum PlanBlocker {
     #[error("shard {shard} has a membership change in progress")]
     ShardChanging { shard: ShardId },
     /// Too few voters are alive to make the change, or too few would be afterwards.
-    #[error("shard {shard} has no quorum: {alive} of {voters} voters are alive")]
+    #[error(
+        "shard {shard} has no quorum: {alive} of {voters} voters are alive; restart a failed node, or run \
+         `ledger-admin recover-quorum` if the nodes are permanently lost"
+    )]
     NoMajority { shard: ShardId, alive: usize, voters: usize },
     #[error(
         "node ID {node} was recently reachable; shut it down permanently before declaring it lost"

@@ -1,6 +1,7 @@
 //! Finds the timers and changes in progress that delay a plan.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ledger_proof::Threshold;
@@ -62,9 +63,29 @@ fn candidates(view: &ClusterView<'_>, layout: &Layout) -> Vec<(NodeId, Duration)
     nodes.map(|node| (node.id, view.reports.steady_for(view.now, node.id))).collect()
 }
 
+/// The warm-ups of nodes that have no replicas yet, or that would receive one if they had warmed up.
 fn warmups(view: &ClusterView<'_>, layout: &Layout) -> Vec<Wait> {
+    let mut warming = candidates(view, layout);
+    warming.retain(|(_, steady)| *steady < WARMUP);
+    let is_empty =
+        |node: NodeId| layout.index_of(node).is_some_and(|at| layout.nodes[at].shards.is_empty());
+    if !warming.iter().all(|(node, _)| is_empty(*node)) {
+        let receivers = receivers_after_warmup(layout);
+        warming.retain(|(node, _)| is_empty(*node) || receivers.contains(node));
+    }
     let warmup = |(node, steady)| timer(view, WaitReason::NodeWarmup { node }, steady, WARMUP);
-    candidates(view, layout).into_iter().filter_map(warmup).collect()
+    warming.into_iter().filter_map(warmup).collect()
+}
+
+/// The nodes that would receive a replica next, found by planning again without warm-ups and cooldowns.
+fn receivers_after_warmup(layout: &Layout) -> BTreeSet<NodeId> {
+    let mut warm = layout.clone();
+    for node in warm.nodes.iter_mut().filter(|node| node.health == NodeHealth::Unsteady) {
+        (node.health, node.is_eligible) = (NodeHealth::Steady, node.is_suitable);
+    }
+    warm.shards.iter_mut().for_each(|shard| shard.unchanged_for = Duration::MAX);
+    let (changes, _) = plan_changes(&mut warm);
+    changes.into_iter().flat_map(|change| change.add).collect()
 }
 
 fn system_growth(view: &ClusterView<'_>, layout: &Layout) -> Option<Wait> {

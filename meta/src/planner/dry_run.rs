@@ -93,7 +93,14 @@ fn find_remnant(
 ) -> Option<PlanBlocker> {
     let nodes: Vec<usize> = drained.iter().filter_map(|node| layout.index_of(*node)).collect();
     let has_replica = |shard: &usize| nodes.iter().any(|node| layout.has_replica(*node, *shard));
-    let index = (0..layout.shards.len()).find(has_replica)?;
+    let mut remnants = (0..layout.shards.len()).filter(has_replica);
+    // Report quorum loss first: it also stalls a change in progress, and waiting does not resolve it.
+    let mut rejections =
+        remnants.clone().filter_map(|shard| layout.find_rejection(shard, &[], &[]));
+    if let Some(no_quorum) = rejections.find(|one| matches!(one, PlanBlocker::NoMajority { .. })) {
+        return Some(no_quorum);
+    }
+    let index = remnants.next()?;
     let remnant = &layout.shards[index];
     if remnant.is_changing {
         return Some(PlanBlocker::ShardChanging { shard: remnant.id });

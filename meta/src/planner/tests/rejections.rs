@@ -116,3 +116,24 @@ fn membership_change_without_quorum_is_reported_as_blocked() {
     let no_majority = PlanBlocker::NoMajority { shard: change.shard, alive: 1, voters: 3 };
     assert!(cluster.plan().blockers.contains(&no_majority), "{:?}", cluster.plan().blockers);
 }
+
+#[test]
+fn decommission_without_quorum_is_rejected_with_both_remedies() {
+    for is_changing in [false, true] {
+        let mut cluster = cluster(5);
+        let shard = cluster.add_shard(&[1, 4, 5], 0, 0);
+        if is_changing {
+            cluster.set_state(4, NodeState::Draining);
+            let change = cluster.plan().changes.remove(0);
+            assert_eq!(change.shard, shard);
+            cluster.begin(&change);
+        }
+        let lost = BTreeSet::from([NodeId(4), NodeId(5)]);
+        cluster.down.clone_from(&lost);
+        cluster.wait(20);
+        let rejection = rejection(&cluster, &PlanRequest::Decommission(lost));
+        assert_eq!(rejection, PlanBlocker::NoMajority { shard, alive: 1, voters: 3 });
+        let text = rejection.to_string();
+        assert!(text.contains("restart") && text.contains("ledger-admin recover-quorum"), "{text}");
+    }
+}

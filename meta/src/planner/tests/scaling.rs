@@ -164,3 +164,20 @@ fn decommission_confirms_loss_of_node_that_failed_during_drain() {
     service.run(40);
     assert_eq!(service.cluster.nodes[3].state, NodeState::Removed);
 }
+
+#[test]
+fn warmup_of_node_with_replicas_is_reported_only_if_it_delays_a_move() {
+    let mut cluster = Cluster::new(&["", "", "", ""]);
+    for nodes in [[1, 2, 3], [1, 2, 4], [1, 3, 4], [2, 3, 4]] {
+        cluster.add_shard(&nodes, 0, 0);
+    }
+    cluster.wait(15);
+    assert_eq!(cluster.plan().waits, []);
+    let mut cluster = Cluster::new(&["", "", "", ""]);
+    cluster.add_shard(&[1, 2, 3], 0, 0);
+    cluster.add_shard(&[1, 2, 4], 0, 0);
+    cluster.set_state(3, NodeState::Draining);
+    cluster.wait(15);
+    let reasons: Vec<WaitReason> = cluster.plan().waits.into_iter().map(|one| one.reason).collect();
+    assert_eq!(reasons, [WaitReason::NodeWarmup { node: NodeId(4) }]);
+}
