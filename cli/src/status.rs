@@ -11,6 +11,8 @@ mod replica;
 mod shard;
 mod wait;
 
+use std::collections::BTreeSet;
+
 use ledger_client::{Client, ClientError};
 use serde::Serialize;
 
@@ -106,6 +108,17 @@ impl ClusterStatus {
 
     pub(crate) fn reachable_nodes(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter().filter(|node| node.is_reachable())
+    }
+
+    /// The unreachable nodes that are current or target voters of a shard without a quorum.
+    pub(crate) fn nodes_missing_from_quorum(&self) -> Vec<&Node> {
+        let shards = self.shards.iter().filter(|shard| !shard.has_quorum());
+        let voters: BTreeSet<&String> =
+            shards.flat_map(|shard| shard.current_voters().iter().chain(&shard.voters)).collect();
+        self.nodes
+            .iter()
+            .filter(|node| !node.is_reachable() && voters.contains(&node.name))
+            .collect()
     }
 
     pub(crate) fn replicas_of(&self, shard: u64) -> &[Replica] {

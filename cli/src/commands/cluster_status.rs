@@ -72,6 +72,9 @@ fn show(status: &ClusterStatus) {
     if !problems.is_empty() {
         output::table(SHARD_COLUMNS, problems);
     }
+    if let Some(advice) = quorum_advice(status) {
+        stdio::line(&[advice]);
+    }
     for node in &status.nodes {
         for reason in node.process.iter().flat_map(|process| &process.not_ready) {
             stdio::line(&[format!("node {} is not ready: {reason}", node.name)]);
@@ -101,7 +104,22 @@ fn node_row(node: &Node) -> Vec<String> {
 fn problem_row(shard: &Shard) -> Option<Vec<String>> {
     let problem = shard.condition.as_ref()?.problem.clone()?;
     let leader = shard.leader.clone().unwrap_or_else(|| "-".to_owned());
-    Some(vec![shard.number.to_string(), leader, shard.voters.join(","), problem])
+    let (current, target) = (shard.current_voters().join(","), shard.voters.join(","));
+    let voters = if current == target { current } else { format!("{current} (target {target})") };
+    Some(vec![shard.number.to_string(), leader, voters, problem])
+}
+
+/// The two remedies for quorum loss; `None` unless a shard has lost its quorum to unreachable nodes.
+fn quorum_advice(status: &ClusterStatus) -> Option<String> {
+    let nodes = status.nodes_missing_from_quorum();
+    let names: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "to restore quorum, start the nodes listed under PROBLEM; if they are permanently lost, run \
+             `ledger-admin recover-quorum --lost {}`",
+            names.join(",")
+        )
+    })
 }
 
 #[cfg(test)]
@@ -120,5 +138,21 @@ mod tests {
         assert_eq!(rows[1][5], "?", "a disk that has not been measured");
         assert_eq!(rows[2].join(" "), "2 unreachable 35 s - ? ? ? ?");
         assert_eq!(rows[0].len(), NODE_COLUMNS.len());
+    }
+
+    #[test]
+    fn shard_without_quorum_shows_current_voters_and_recovery_command() {
+        let mut responses = replies(6, &[4, 5, 6], &[&[1, 2, 3], &[1, 2, 3], &[1, 4, 5]]);
+        for status in responses.iter_mut().filter_map(|one| one.status.as_mut().ok()) {
+            status.shards[1].voters_outgoing = vec![1, 4, 5];
+        }
+        let status = ClusterStatus::from_responses(&responses);
+        let row = |shard: usize| problem_row(&status.shards[shard]).unwrap().join("|");
+        assert_eq!(row(1), "1|-|0,3,4 (target 0,1,2)|start node 3 or 4");
+        assert_eq!(row(2), "2|-|0,3,4|start node 3 or 4");
+        let advice = quorum_advice(&status).unwrap();
+        assert!(advice.ends_with("`ledger-admin recover-quorum --lost 3,4`"), "{advice}");
+        let degraded = ClusterStatus::from_responses(&replies(3, &[3], &[&[1, 2, 3]]));
+        assert_eq!(quorum_advice(&degraded), None);
     }
 }

@@ -1,6 +1,9 @@
 //! `node`: lists, drains and decommissions nodes.
 
+mod wait_log;
+
 use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use ledger_client::Client;
@@ -16,6 +19,7 @@ use crate::polling::{FAILURES_MAX, POLL_INTERVAL};
 use crate::status::{ClusterStatus, Node, ReplicaCopy, Wait};
 use crate::survey::{self, Replied};
 use crate::{confirm, names, session, stdio};
+use wait_log::WaitLog;
 
 const COLUMNS: &[&str] =
     &["node id", "name", "state", "zone", "replicas", "leaders", "disk", "writes/s", "last seen"];
@@ -117,6 +121,9 @@ pub(crate) struct DrainOptions {
 async fn drain(options: &DrainOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let client = session::connect(global).await?;
     let nodes = resolve(&client, &options.nodes).await?;
+    if !options.off {
+        await_failure_detection(&client, global).await?;
+    }
     let plan = client.drain_nodes(&nodes, options.off, options.dry_run).await?;
     show_plan(global.format(), &plan);
     if options.wait { wait(&client, &nodes, global.format(), is_drained).await } else { Ok(()) }
@@ -160,6 +167,7 @@ async fn decommission(
     if !options.dry_run && !options.confirmation.yes {
         confirm::deletion(&format!("the membership and replicas of {}", options.nodes.join(", ")))?;
     }
+    await_failure_detection(&client, global).await?;
     let plan = client.decommission_nodes(&nodes, options.dry_run).await?;
     show_plan(global.format(), &plan);
     match options.wait {
@@ -169,6 +177,39 @@ async fn decommission(
     }
 }
 
+/// If a shard seems to have no quorum, waits until the leader of `_system` knows whether its unreachable voters are up.
+///
+/// The leader counts a failed node as alive for [`REPORT_TIMEOUT_MS`], and would plan moves that cannot complete. The
+/// decision stays with the leader, because the nodes may be unreachable only from this machine.
+async fn await_failure_detection(client: &Client, global: &GlobalOptions) -> Result<(), Failure> {
+    // The request itself reports a cluster that cannot be queried.
+    let Ok((_, status)) = ClusterStatus::query(global).await else { return Ok(()) };
+    let suspects: Vec<u64> =
+        status.nodes_missing_from_quorum().iter().map(|node| node.id).collect();
+    if suspects.is_empty() {
+        return Ok(());
+    }
+    let (begun, mut is_announced) = (Instant::now(), false);
+    loop {
+        let waited = begun.elapsed();
+        let nodes = client.list_nodes(false).await?.nodes;
+        let mut suspected = nodes.iter().filter(|node| suspects.contains(&node.node_id));
+        let Some(node) = suspected.find(|node| is_liveness_unknown(node, waited)) else {
+            return Ok(());
+        };
+        if !is_announced && global.format() == Format::Table {
+            stdio::complain(format!("node {} is unreachable; checking for quorum loss", node.name));
+            is_announced = true;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// True if the node has not reported during the last `waited`, but does not count as unresponsive yet.
+fn is_liveness_unknown(node: &v1::OperatedNode, waited: Duration) -> bool {
+    node.silent_ms.is_some_and(|ms| ms <= REPORT_TIMEOUT_MS && Duration::from_millis(ms) >= waited)
+}
+
 /// Waits until every node is done or no longer listed, and prints the remaining work whenever it changes.
 async fn wait(
     client: &Client,
@@ -176,7 +217,7 @@ async fn wait(
     format: Format,
     is_done: impl Fn(&v1::OperatedNode) -> bool,
 ) -> Result<(), Failure> {
-    let (mut told, mut failures) = (String::new(), 0);
+    let (begun, mut log, mut failures) = (Instant::now(), WaitLog::default(), 0);
     loop {
         let reply = match client.list_nodes(false).await {
             Ok(reply) => reply,
@@ -198,24 +239,13 @@ async fn wait(
         let names: Vec<&str> = left.iter().map(|node| node.name.as_str()).collect();
         // Used only for progress output, so errors are ignored.
         let moving = moving_texts(&client.list_shards().await.unwrap_or_default(), &names);
-        let blockers =
-            reply.obstacles.iter().map(|blocker| format!("waits on a blocker: {blocker}"));
-        let progress: Vec<String> = counts.chain(moving).chain(blockers).collect();
+        let progress: Vec<String> = counts.chain(moving).collect();
         let waits: Vec<Wait> = reply.waits.iter().map(Wait::from_proto).collect();
-        let line = |wait_text: fn(&Wait) -> String| {
-            progress
-                .iter()
-                .cloned()
-                .chain(waits.iter().map(wait_text))
-                .collect::<Vec<_>>()
-                .join("; ")
-        };
-        // Do not print a new line if only the remaining time has changed.
-        let state = line(|wait| wait.description.clone());
-        if state != told && format == Format::Table {
-            stdio::line(&[line(Wait::text)]);
+        if format == Format::Table {
+            for line in log.update(begun.elapsed(), &progress, &reply.obstacles, &waits) {
+                stdio::line(&[line]);
+            }
         }
-        told = state;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -295,6 +325,18 @@ mod tests {
         assert_eq!(progress_text(&node(0, None)), "1: all replicas have moved");
         assert!(is_drained(&node(0, None)) && is_drained(&node(0, Some(16_000))));
         assert!(!is_drained(&node(0, Some(4_000))) && !is_drained(&node(1, None)));
+    }
+
+    #[test]
+    fn liveness_is_unknown_until_node_reports_or_times_out() {
+        let is_unknown = |silent_ms, waited_seconds| {
+            let node = v1::OperatedNode { silent_ms, ..v1::OperatedNode::default() };
+            is_liveness_unknown(&node, Duration::from_secs(waited_seconds))
+        };
+        assert!(is_unknown(Some(3_000), 0) && is_unknown(Some(15_000), 12));
+        assert!(!is_unknown(Some(16_000), 13), "the leader has detected the failure");
+        assert!(!is_unknown(Some(500), 2), "the node has reported since");
+        assert!(!is_unknown(None, 0));
     }
 
     #[test]

@@ -12,7 +12,7 @@ pub(crate) struct Shard {
     pub(crate) number: u64,
     /// Name of the leader's node, if one is known.
     pub(crate) leader: Option<String>,
-    /// Names of the voters' nodes.
+    /// Names of the voters' nodes. During a membership change, these are the target voters.
     pub(crate) voters: Vec<String>,
     pub(crate) vaults: u64,
     #[serde(flatten)]
@@ -24,6 +24,8 @@ pub(crate) struct Shard {
 /// A shard's health, derived from the responses of all nodes.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct ShardCondition {
+    /// Names of the voters' nodes before the membership change in progress; empty if there is none.
+    pub(crate) voters_outgoing: Vec<String>,
     pub(crate) has_quorum: bool,
     pub(crate) accepts_writes: bool,
     pub(crate) problem: Option<String>,
@@ -69,6 +71,7 @@ impl Shard {
             voters: shard.voters.clone(),
             vaults: shard.vaults,
             condition: Some(ShardCondition {
+                voters_outgoing: shard.voters_outgoing.clone(),
                 has_quorum: shard.has_quorum,
                 accepts_writes: shard.outage.is_none(),
                 problem: shard.problem.clone(),
@@ -103,6 +106,14 @@ impl Shard {
             vaults: shard.vaults,
             condition: None,
             load: Some(load),
+        }
+    }
+
+    /// The voters that hold the shard's data now. The target voters of a membership change may still be empty.
+    pub(crate) fn current_voters(&self) -> &[String] {
+        match &self.condition {
+            Some(condition) if !condition.voters_outgoing.is_empty() => &condition.voters_outgoing,
+            _ => &self.voters,
         }
     }
 

@@ -7,7 +7,7 @@ use serde::Serialize;
 #[derive(Debug, Serialize)]
 pub(crate) struct Wait {
     /// The stable name of the reason, such as `NODE_WARMUP`.
-    reason: String,
+    pub(crate) reason: String,
     pub(crate) description: String,
     /// `None` if the wait ends with an event instead of a timeout.
     remaining_seconds: Option<u64>,

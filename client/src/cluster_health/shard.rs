@@ -16,8 +16,10 @@ pub struct ShardHealth {
     pub number: u64,
     /// Name of the shard's leader, if any node knows one.
     pub leader: Option<String>,
-    /// Names of the shard's voters.
+    /// Names of the shard's voters. During a membership change, these are the target voters.
     pub voters: Vec<String>,
+    /// Names of the voters before the membership change in progress; empty if there is none.
+    pub voters_outgoing: Vec<String>,
     /// Number of vaults that the shard owns.
     pub vaults: u64,
     /// True if a quorum of the shard's voters is running.
@@ -113,12 +115,15 @@ impl<'a> ShardView<'a> {
             (None, self.degradation())
         };
         let is_healthy: Condition = |one| !REPLICA_FAULTS.iter().any(|(has, _)| has(one));
-        let voters: BTreeSet<String> =
-            self.placement.voters.iter().map(|node| self.name(*node)).collect();
+        let sorted_names = |nodes: &[u64]| -> Vec<String> {
+            let names: BTreeSet<String> = nodes.iter().map(|node| self.name(*node)).collect();
+            names.into_iter().collect()
+        };
         ShardHealth {
             number: self.placement.shard,
             leader: self.leader().map(|leader| self.name(leader.node.node_id)),
-            voters: voters.into_iter().collect(),
+            voters: sorted_names(&self.placement.voters),
+            voters_outgoing: sorted_names(&self.placement.voters_outgoing),
             vaults: self.placement.vaults_count,
             has_quorum: self.has_quorum(|_| true),
             has_spare: self.voter_sets().all(|set| self.count(set, is_healthy) > quorum(set)),
