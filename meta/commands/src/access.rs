@@ -150,7 +150,7 @@ mod tests {
              grant auditor cert:engine on=3        => granted
              grants cert:engine                    => auditor on 3, writer on 3/7
              grant none cert:engine on=3/7         => granted
-             grant none cert:engine on=3/7         => refused: there is no such grant
+             grant none cert:engine on=3/7         => refused: grant not found
              grants cert:engine                    => auditor on 3");
     }
 

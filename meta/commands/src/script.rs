@@ -26,6 +26,16 @@ use crate::entity::{
 use crate::relocation::RelocationEntity;
 use crate::vault_move::{VaultMoveDecision, VaultMoveEntity};
 
+/// Shards 1 and 3 are on the same nodes.
+pub(crate) const SIBLINGS: &str = "found a b            => founded
+     shards 2 factor=1    => 2 shards, new: 1 2
+     namespace acme on=1  => namespace 1 on shard 1
+     active 1/0 epoch=1   => active 1/0 epoch 1
+     vault 1              => vault 1/1 on 2 epoch 1 pending created
+     vault 1              => vault 1/2 on 1 epoch 1 pending created
+     active 1/2 epoch=1   => active 1/2 epoch 1
+     sibling 1            => shard 3 created";
+
 /// The time of every entry in a script.
 pub(crate) const TIME_NS: u64 = 1_700_000_000_000_000_000;
 

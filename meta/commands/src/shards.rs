@@ -288,8 +288,7 @@ mod tests {
 
     use super::VAULTS_PER_STEP;
     use crate::EntityView as _;
-    use crate::script::{Script, run};
-    use crate::vault_move::tests::SIBLINGS;
+    use crate::script::{SIBLINGS, Script, run};
 
     #[test]
     fn create_shards_is_idempotent() {

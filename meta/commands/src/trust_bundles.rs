@@ -95,16 +95,18 @@ mod tests {
 
     #[test]
     fn link_is_stored_once_and_only_for_later_bundles() {
-        run("link 2 proof         => refused: the cluster is not bootstrapped yet
+        run(
+            "link 2 proof         => refused: the cluster is not bootstrapped yet
              found a b c          => founded
-             link 1 proof         => refused: trust bundle 1 does not exist or needs no link
-             link 2 proof         => refused: trust bundle 2 does not exist or needs no link
+             link 1 proof         => refused: trust bundle 1 does not exist or needs no link proof
+             link 2 proof         => refused: trust bundle 2 does not exist or needs no link proof
              register c store=z   => node 4 created
              change 0 epoch=1 add=4 remove=3 => shard 0 epoch 2 adds 1000
              link 2 proof         => link of bundle 2
              link 2 other         => link of bundle 2, nothing changed
              get bundle-link/2    => proof
-             link 3 proof         => refused: trust bundle 3 does not exist or needs no link");
+             link 3 proof         => refused: trust bundle 3 does not exist or needs no link proof",
+        );
     }
 
     #[test]

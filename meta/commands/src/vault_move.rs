@@ -420,19 +420,9 @@ impl MetadataCommand for EndVaultMove {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use super::*;
-    use crate::script::Script;
-
-    /// Shards 1 and 3 are on the same nodes.
-    pub(crate) const SIBLINGS: &str = "found a b            => founded
-         shards 2 factor=1    => 2 shards, new: 1 2
-         namespace acme on=1  => namespace 1 on shard 1
-         active 1/0 epoch=1   => active 1/0 epoch 1
-         vault 1              => vault 1/1 on 2 epoch 1 pending created
-         vault 1              => vault 1/2 on 1 epoch 1 pending created
-         active 1/2 epoch=1   => active 1/2 epoch 1
-         sibling 1            => shard 3 created";
+    use crate::script::{SIBLINGS, Script};
 
     #[test]
     fn transfer_begins_once_and_blocks_conflicting_changes() {

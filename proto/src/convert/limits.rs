@@ -24,7 +24,7 @@ mod tests {
         for line in include_str!("../../../types/src/limits.rs").lines() {
             let constant = line.strip_prefix("pub const ").and_then(|line| line.split_once(':'));
             let Some((constant, _)) = constant else { continue };
-            let field = format!(" {}: ", constant.to_lowercase());
+            let field = format!(" {}: ", constant.to_lowercase().replace("response_", "answer_"));
             assert!(reported.contains(&field), "message Limits lacks {constant}");
         }
     }
