@@ -83,6 +83,10 @@ impl World {
     /// True if a shard survives the replica at `place` losing this part, or everything for [`Part::Node`].
     fn survives(&self, entity: &ShardEntity, place: usize, part: Part) -> bool {
         let Some(harmed) = entity.replica_on(self.nodes[place].id) else { return true };
+        // The next trust bundle may need the signatures of all other voters (`FINDINGS.md`).
+        if entity.id == ShardId::SYSTEM && entity.replicas.iter().any(is_abandoned) {
+            return false;
+        }
         let fewest = self.fewest_voters(entity.id);
         let sets = self.voter_sets(entity);
         let keeps_intact_quorum = |voters: &Vec<Voter>| {

@@ -127,7 +127,10 @@ impl World {
                 } else {
                     self.metadata.replication_factor
                 };
-                placed + spare.count() < staying.count().max(factor)
+                // Without a leader, learners are stuck, and the planner looks for nodes to replace them.
+                let spare = spare.count();
+                placed + spare < staying.count().max(factor)
+                    || (spare == 0 && self.lacks_quorum(shard))
             }
             PlanBlocker::NodeUnavailable { node, .. } => !eligible.contains(&node),
             PlanBlocker::ReplicaDown { node, .. } => !self.is_running(node),
@@ -158,7 +161,10 @@ impl World {
         let is_running =
             |place: Option<usize>| place.is_some_and(|at| self.is_running(self.nodes[at].id));
         self.voter_sets(shard).iter().any(|voters| {
-            let down: Vec<_> = voters.iter().filter(|voter| !is_running(voter.1)).collect();
+            let down: Vec<_> = voters
+                .iter()
+                .filter(|voter| !is_running(voter.1) || !self.is_intact(shard.id, **voter))
+                .collect();
             2 * down.len() >= voters.len() && down.iter().any(|voter| is_abandoned(voter.0))
         })
     }
