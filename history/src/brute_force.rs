@@ -18,11 +18,11 @@ pub fn brute_force(operations: &[Operation]) -> bool {
     assert!(operations.len() <= OPERATIONS_MAX, "too many operations for a brute-force check");
     let left: Vec<&Operation> =
         operations.iter().filter(|operation| operation.outcome != Outcome::Failed).collect();
-    some_order(&left, None)
+    has_legal_order(&left, None)
 }
 
 /// Tries each operation that may come next; for an unknown one also that it never takes effect.
-fn some_order(left: &[&Operation], held: Option<&[u8]>) -> bool {
+fn has_legal_order(left: &[&Operation], held: Option<&[u8]>) -> bool {
     if left.is_empty() {
         return true;
     }
@@ -34,16 +34,19 @@ fn some_order(left: &[&Operation], held: Option<&[u8]>) -> bool {
         match &next.outcome {
             Outcome::Failed => unreachable!("failed operations were filtered out"),
             Outcome::Unknown => {
-                some_order(&rest, held) || (may_be_first(next, &rest) && some_order(&rest, then))
+                has_legal_order(&rest, held)
+                    || (may_be_first(next, &rest) && has_legal_order(&rest, then))
             }
             Outcome::Done { reply: given, .. } => {
-                may_be_first(next, &rest) && same(&reply, given) && some_order(&rest, then)
+                may_be_first(next, &rest)
+                    && replies_match(&reply, given)
+                    && has_legal_order(&rest, then)
             }
         }
     })
 }
 
-/// True if none of the rest had returned when this one was invoked.
+/// Whether an operation may be linearized first: no remaining operation returned before it was invoked.
 fn may_be_first(next: &Operation, rest: &[&Operation]) -> bool {
     rest.iter().all(|other| match &other.outcome {
         Outcome::Done { returned_ns, .. } => *returned_ns >= next.invoked_ns,
@@ -65,7 +68,7 @@ fn perform<'a>(call: &'a Call, held: Option<&'a [u8]>) -> (Reply, Option<&'a [u8
 }
 
 /// Compares two responses, ignoring heights, which a register does not model.
-fn same(expected: &Reply, given: &Reply) -> bool {
+fn replies_match(expected: &Reply, given: &Reply) -> bool {
     match (expected, given) {
         (Reply::Written { .. }, Reply::Written { .. }) => true,
         (expected, given) => expected == given,

@@ -41,7 +41,7 @@ pub enum ChainFinding {
         operation: Operation,
         found: u64,
     },
-    #[error("phantom write: block {height} sets {key:?} to {}", shown(value.as_deref()))]
+    #[error("phantom write: block {height} sets {key:?} to {}", format_value(value.as_deref()))]
     Phantom {
         height: u64,
         key: String,
@@ -68,7 +68,7 @@ pub fn exactly_once(
     let mut findings = find_order_violations(chain);
     findings.extend(check_values(&operations, chain));
     findings.extend(check_deletes(&operations, chain));
-    findings.extend(check_time(&operations));
+    findings.extend(check_real_time_order(&operations));
     findings
 }
 
@@ -99,7 +99,7 @@ fn check_values(operations: &[&Operation], chain: &[ChainWrite]) -> Vec<ChainFin
             findings.push(ChainFinding::SameValue { first, second });
         }
         let found = places.remove(&value).unwrap_or_default();
-        findings.extend(check_places(operation, found));
+        findings.extend(check_write_heights(operation, found));
     }
     for ((key, value), heights) in places {
         // If two operations write the same value, the second finds no entry; that is reported above.
@@ -112,8 +112,8 @@ fn check_values(operations: &[&Operation], chain: &[ChainWrite]) -> Vec<ChainFin
     findings
 }
 
-/// Checks one write by the heights at which its value was found.
-fn check_places(operation: &Operation, heights: Vec<u64>) -> Option<ChainFinding> {
+/// Checks a write's outcome against the heights at which its value appears in the chain.
+fn check_write_heights(operation: &Operation, heights: Vec<u64>) -> Option<ChainFinding> {
     let operation = operation.clone();
     let first = heights.first().copied();
     match (&operation.outcome, first) {
@@ -167,7 +167,7 @@ fn check_deletes(operations: &[&Operation], chain: &[ChainWrite]) -> Vec<ChainFi
 }
 
 /// An operation that begins after an acknowledgement must be in a later block.
-fn check_time(operations: &[&Operation]) -> Vec<ChainFinding> {
+fn check_real_time_order(operations: &[&Operation]) -> Vec<ChainFinding> {
     let mut over: Vec<(u64, u64, &Operation)> = Vec::new();
     for &operation in operations {
         if let Outcome::Done { returned_ns, reply: Reply::Written { height } } = operation.outcome {
@@ -196,7 +196,7 @@ fn check_time(operations: &[&Operation]) -> Vec<ChainFinding> {
     findings
 }
 
-fn shown(value: Option<&[u8]>) -> String {
+fn format_value(value: Option<&[u8]>) -> String {
     value.map_or_else(|| "nothing".to_owned(), |value| value.escape_ascii().to_string())
 }
 

@@ -27,7 +27,7 @@ use search::{Budget, SearchOutcome, Step};
 pub const CONFIGURATIONS_MAX_DEFAULT: usize = 4_000_000;
 /// Maximum number of keys that get a minimal counterexample; other non-linearizable keys are only listed.
 pub const WINDOWS_MAX: usize = 3;
-/// Configurations that every key may use before any key gets more.
+/// Search budget of each key in the first pass, in configurations.
 const FIRST_SEARCH_MAX: usize = 1_000;
 /// Factor by which the budget of an undecided key grows in the next pass.
 const DEEPER: usize = 8;
@@ -53,7 +53,7 @@ pub enum KeyFinding {
         vault: VaultRef,
         key: String,
         operations: usize,
-        /// Number of configurations that its longest search visited; 0 if other keys used up the budget.
+        /// Number of configurations that the key's longest search visited; 0 if other keys used up the budget.
         configurations: usize,
     },
     /// The record is malformed: it returns before its call, or its response does not fit the call.
@@ -113,7 +113,7 @@ fn check_counted(operations: &[Operation], configurations_max: usize) -> (Vec<Ke
     }
     let (mut findings, mut keys) = (Vec::new(), Vec::new());
     for ((vault, name), operations) in by_key {
-        let wrong = operations.iter().filter(|operation| !is_possible(operation));
+        let wrong = operations.iter().filter(|operation| !is_well_formed(operation));
         let wrong: Vec<KeyFinding> =
             wrong.map(|operation| KeyFinding::Malformed((*operation).clone())).collect();
         if wrong.is_empty() {
@@ -174,7 +174,7 @@ fn decide<'a>(mut keys: Vec<Key<'a>>, budget: &mut Budget) -> (Vec<Key<'a>>, Vec
 }
 
 /// True if an operation's record is well-formed.
-fn is_possible(operation: &Operation) -> bool {
+fn is_well_formed(operation: &Operation) -> bool {
     let Outcome::Done { returned_ns, reply } = &operation.outcome else { return true };
     let fits = match (&operation.call, reply) {
         (Call::Read, reply) => matches!(reply, Reply::Value(_)),

@@ -27,7 +27,7 @@ pub enum Call {
     Set(Vec<u8>),
     /// Set the key to a unique value if it is absent.
     Create(Vec<u8>),
-    /// Set the key to a unique value if it holds another one.
+    /// Compare-and-swap: set the key to a unique value if it holds the expected value.
     Replace {
         /// Value that the key must currently have.
         expected: Vec<u8>,

@@ -21,7 +21,7 @@ pub(crate) fn checkpoint(input: &[u8]) -> DecodeOutcome {
     )
 }
 
-/// A signed checkpoint, with signatures of known and unknown keys.
+/// Fuzzes the parsing of a signed checkpoint, which may have signatures of known and unknown keys.
 pub(crate) fn signed_note(input: &[u8]) -> DecodeOutcome {
     let outcome = canonical(input, SignedNote::parse, SignedNote::encode);
     let Ok(note) = SignedNote::parse(input) else { return outcome };

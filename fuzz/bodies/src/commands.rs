@@ -25,14 +25,14 @@ use node::{Node, SECOND_NS, START_NS};
 /// Maximum number of steps per input.
 const STEPS_MAX: usize = 200;
 
-/// Applies the log that the input describes. Accepted if a data vault got a block.
+/// Applies the command log that the input describes. The input counts as accepted if a data vault got a block.
 pub(crate) fn sequence(input: &[u8]) -> DecodeOutcome {
     let mut choices = Choices::new(input);
     let mut node = Node::new(config(&mut choices));
     if !choices.is_rare() {
         system_commands::bootstrap(&mut node);
     }
-    // One kind of command for the whole input, or a mix: deep states need many related commands.
+    // Fix the share of `_system` commands for the whole input, because deep states need many related commands.
     let system_share = choices.of(&[0, 0, 4, 12]);
     for _ in 0..STEPS_MAX {
         if choices.is_empty() {

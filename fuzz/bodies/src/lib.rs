@@ -106,7 +106,7 @@ where
 mod tests {
     use super::*;
 
-    /// Whether the property detects a bug in a decoder of a number below 100.
+    /// Whether the canonical-encoding check detects a bug in a test decoder for numbers below 100.
     fn is_caught(decode: fn(&[u8]) -> Result<u8, String>, encode: fn(&u8) -> Vec<u8>) -> bool {
         let inputs: [&[u8]; 4] = [&[7], &[7, 0], &[], &[200]];
         inputs

@@ -21,7 +21,7 @@ pub(crate) fn transaction(input: &[u8]) -> DecodeOutcome {
     canonical(input, Transaction::decode, Transaction::encode)
 }
 
-/// An entry's data with all its commands and their bodies. Accepted only if all of them are valid.
+/// Fuzzes the decoding of a log entry and its commands. The input is accepted only if every command is valid.
 pub(crate) fn entry(input: &[u8]) -> DecodeOutcome {
     let time_ns = proposal_time_ns(input);
     let Ok(entry) = EntryData::decode(input) else { return DecodeOutcome::Rejected };

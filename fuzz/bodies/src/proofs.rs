@@ -16,7 +16,7 @@ pub(crate) fn block_header(input: &[u8]) -> DecodeOutcome {
     canonical(input, BlockHeader::decode, |header| header.encode().to_vec())
 }
 
-/// An inclusion or exclusion proof for a key. Also checks that it fails against an arbitrary root.
+/// Fuzzes the decoding of an inclusion or exclusion proof, and checks that it fails against an arbitrary root.
 pub(crate) fn key_proof(input: &[u8]) -> DecodeOutcome {
     let outcome = canonical(input, KeyProof::decode, KeyProof::encode);
     if let Ok(proof) = KeyProof::decode(input) {
@@ -28,8 +28,8 @@ pub(crate) fn key_proof(input: &[u8]) -> DecodeOutcome {
     outcome
 }
 
-/// A proof of a list or one of its pages, preceded by its root and its prefix (length in one byte). Also verified: as
-/// given, and under an impossible root.
+/// Fuzzes the decoding and verification of a list proof. The input is `root ‖ prefix length u8 ‖ prefix ‖ proof`. The
+/// proof is verified against the given root and against an impossible one.
 pub(crate) fn list_proof(input: &[u8]) -> DecodeOutcome {
     let Some((root, rest)) = input.split_first_chunk() else { return DecodeOutcome::Rejected };
     let Some((&len, rest)) = rest.split_first() else { return DecodeOutcome::Rejected };
@@ -62,7 +62,7 @@ fn origin() -> Origin {
     Origin { domain: "test.ledger".to_owned(), vault: VaultRef::new(7, 9), log_epoch: 0 }
 }
 
-/// A verified read response. Also verifies it for the keys that it contains.
+/// Fuzzes the decoding of a verified read response, and verifies the response for the keys that it contains.
 pub(crate) fn verified_read(input: &[u8]) -> DecodeOutcome {
     let outcome = canonical(input, VerifiedRead::decode, VerifiedRead::encode);
     if let Ok(read) = VerifiedRead::decode(input) {
@@ -86,8 +86,8 @@ pub(crate) fn verified_read(input: &[u8]) -> DecodeOutcome {
     outcome
 }
 
-/// The first response of a verified list, or a later page. A first response is also verified under prefixes of its own
-/// leaves.
+/// Fuzzes the decoding of the first response or a later page of a verified list. A first response is also verified for
+/// prefixes of its own leaves.
 pub(crate) fn verified_list(input: &[u8]) -> DecodeOutcome {
     if let Ok(page) = ListPage::decode(input) {
         assert_eq!(page.encode(), input, "one list page has one encoding");
@@ -116,7 +116,7 @@ pub(crate) fn verified_list(input: &[u8]) -> DecodeOutcome {
     outcome
 }
 
-/// A receipt of a write. Also verified, for its own transaction.
+/// Fuzzes the decoding of a write receipt, and verifies the receipt for the transaction that it contains.
 pub(crate) fn receipt(input: &[u8]) -> DecodeOutcome {
     let outcome = canonical(input, Receipt::decode, Receipt::encode);
     if let Ok(receipt) = Receipt::decode(input) {
@@ -152,8 +152,8 @@ impl TreeStore for OnePage<'_> {
     }
 }
 
-/// A page of a state tree, preceded by the anchor that leads to it (length in one byte). The tree must detect any
-/// error, even a page that contains itself.
+/// Fuzzes the decoding of a state tree page. The input is `length u8 ‖ encoded TreeAnchor ‖ page`. The tree must detect
+/// any corruption, even a page that refers to itself.
 pub(crate) fn tree_page(input: &[u8]) -> DecodeOutcome {
     let Some((&len, rest)) = input.split_first() else { return DecodeOutcome::Rejected };
     let Some((anchor, page)) = rest.split_at_checked(usize::from(len)) else {
@@ -165,7 +165,7 @@ pub(crate) fn tree_page(input: &[u8]) -> DecodeOutcome {
     let mut found = DecodeOutcome::Rejected;
     for key in [&[0][..], &[1, b'k'], &[2, 0xFF, 0xFF]] {
         let mut tree = StateTree::open(&anchor);
-        // Without leaves no proof is complete, but a traversal that gets through all pages is reported as corrupt rows.
+        // The store has no leaves, so every proof fails. The input counts as accepted if the traversal read a page.
         let proved = tree.prove(key, &store);
         assert!(proved.is_err(), "there are no leaves");
         if store.pages_read.get() > 0 {

@@ -160,8 +160,8 @@ impl Cluster {
         self.run_until_idle();
     }
 
-    /// A cluster with node 1 as its leader and a few committed entries.
-    fn led_by_1() -> Cluster {
+    /// Builds a cluster that has node 1 as its leader and a few committed entries.
+    fn with_leader() -> Cluster {
         let mut cluster = Cluster::new();
         cluster.run_until_idle();
         cluster.report(1, Input::Campaign { shard: RAFT_SHARD });
@@ -174,7 +174,7 @@ impl Cluster {
     }
 
     /// Advances the time and proposes commands.
-    fn go_on(&mut self) {
+    fn advance_and_propose(&mut self) {
         for number in 10..14 {
             self.advance_time(CoreConfig::default().tick_ms);
             self.propose(number);
@@ -223,7 +223,7 @@ impl Node {
 /// node 1 leads. Then time passes and a command is proposed: nothing may panic. Accepted if the whole input was
 /// delivered.
 pub(crate) fn raft_messages(input: &[u8]) -> DecodeOutcome {
-    let mut cluster = Cluster::led_by_1();
+    let mut cluster = Cluster::with_leader();
     let mut rest = input;
     for _ in 0..MESSAGES_MAX {
         let Some((&[to, from, high, low], after)) = rest.split_first_chunk() else { break };
@@ -235,7 +235,7 @@ pub(crate) fn raft_messages(input: &[u8]) -> DecodeOutcome {
         cluster.send(from, to, payload.to_vec());
         cluster.run_until_idle();
     }
-    cluster.go_on();
+    cluster.advance_and_propose();
     if rest.is_empty() && !input.is_empty() {
         DecodeOutcome::Accepted
     } else {
@@ -254,7 +254,7 @@ pub(crate) fn appended_entry(input: &[u8]) -> DecodeOutcome {
         Some(EntryKind::ConfChangeV2) => (2, EntryKind::ConfChangeV2),
         None => return DecodeOutcome::Rejected,
     };
-    let mut cluster = Cluster::led_by_1();
+    let mut cluster = Cluster::with_leader();
     let last = cluster.nodes[2].log.last_key_value().map(|(_, entry)| (entry.index, entry.term));
     let (last_index, log_term) = last.expect("a few entries are committed");
     let (index, term) = (last_index + 1, log_term + 1);
@@ -270,6 +270,6 @@ pub(crate) fn appended_entry(input: &[u8]) -> DecodeOutcome {
     if kind == EntryKind::Normal && !data.is_empty() {
         assert!(outcome != DecodeOutcome::Accepted || log::entry(data) == DecodeOutcome::Accepted);
     }
-    cluster.go_on();
+    cluster.advance_and_propose();
     outcome
 }

@@ -11,7 +11,7 @@ use ledger_types::{ShardId, StateKey, VaultRef};
 
 use crate::{DecodeOutcome, canonical};
 
-/// The value of a row. The first byte selects the kind.
+/// Fuzzes the decoding of row values. The first input byte selects the row type.
 pub(crate) fn rows(input: &[u8]) -> DecodeOutcome {
     let Some((kind, value)) = input.split_first() else { return DecodeOutcome::Rejected };
     match kind {

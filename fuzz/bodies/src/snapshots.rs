@@ -15,7 +15,7 @@ pub(crate) fn manifest(input: &[u8]) -> DecodeOutcome {
     outcome
 }
 
-/// A file of records, read sequentially and searched.
+/// Fuzzes sequential reads and lookups in a snapshot's record file.
 pub(crate) fn records(input: &[u8]) -> DecodeOutcome {
     let len = input.len() as u64;
     let outcome = read_records(input, len);

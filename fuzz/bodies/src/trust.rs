@@ -15,7 +15,7 @@ use ledger_types::{Digest, NodeId, VaultRef};
 
 use crate::{DecodeOutcome, canonical};
 
-/// The bundle for the signatures in samples: three nodes of `test.ledger`.
+/// Returns the trust bundle that verifies the corpus samples: three nodes of `test.ledger`.
 pub(crate) fn sample_bundle() -> TrustBundle {
     let voter = |number: u8| BundleVoter {
         node: NodeId(number.into()),
@@ -46,7 +46,7 @@ pub(crate) fn sample_signers() -> Vec<KnownSigner> {
     bundle.voters.iter().map(signer).collect()
 }
 
-/// A genesis as exchanged between the initial members during bootstrap.
+/// Fuzzes the decoding of the genesis that the initial members exchange during bootstrap.
 pub(crate) fn genesis(input: &[u8]) -> DecodeOutcome {
     let outcome = canonical(input, GenesisPromise::decode, GenesisPromise::encode);
     if let Ok(genesis) = GenesisPromise::decode(input) {
@@ -83,7 +83,7 @@ pub(crate) fn trust_bundle(input: &[u8]) -> DecodeOutcome {
     outcome
 }
 
-/// A saved proof. Also verified with a bundle.
+/// Fuzzes the decoding of a saved proof, and verifies the proof against a trust bundle.
 pub(crate) fn saved_proof(input: &[u8]) -> DecodeOutcome {
     let outcome = canonical(input, SavedProof::decode, SavedProof::encode);
     if let Ok(proof) = SavedProof::decode(input) {
@@ -105,7 +105,7 @@ fn entity<T: SystemEntity + PartialEq + std::fmt::Debug>(input: &[u8]) -> Decode
     canonical(input, T::decode, T::encode)
 }
 
-/// The value of a `_system` entity. The first byte selects the kind.
+/// Fuzzes the decoding of `_system` entities. The first input byte selects the entity type.
 pub(crate) fn system_entity(input: &[u8]) -> DecodeOutcome {
     let Some((kind, value)) = input.split_first() else { return DecodeOutcome::Rejected };
     match kind {

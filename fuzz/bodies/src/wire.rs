@@ -33,7 +33,7 @@ fn outcome<T>(result: Result<T, ConvertError>) -> DecodeOutcome {
     }
 }
 
-/// A client request or its response. The first byte selects the type.
+/// Fuzzes the decoding of client requests and responses. The first input byte selects the message type.
 pub(crate) fn client_requests(input: &[u8]) -> DecodeOutcome {
     let Some((kind, message)) = input.split_first() else { return DecodeOutcome::Rejected };
     let read_message = match kind {
@@ -79,7 +79,7 @@ fn list_relationships(wire: v1::ListRelationshipsRequest) -> DecodeOutcome {
     outcome(reads::relationship_filter(&wire))
 }
 
-/// A message between nodes. The first byte selects the type.
+/// Fuzzes the decoding of messages between nodes. The first input byte selects the message type.
 pub(crate) fn peer_frames(input: &[u8]) -> DecodeOutcome {
     let Some((kind, message)) = input.split_first() else { return DecodeOutcome::Rejected };
     let read_message = match kind {
@@ -140,7 +140,7 @@ fn propose(wire: internal::ProposeRequest) -> DecodeOutcome {
     outcome(cluster.and(peers::store("store_id", &wire.store_id)))
 }
 
-/// The elements of a message, counted before it is decoded. The first byte selects the type.
+/// Fuzzes the element count that runs before a message is decoded. The first input byte selects the message type.
 pub(crate) fn message_elements(input: &[u8]) -> DecodeOutcome {
     let Some((kind, message)) = input.split_first() else { return DecodeOutcome::Rejected };
     match kind {

@@ -30,7 +30,7 @@ const CORPUS_BYTES_MAX: u64 = 400 << 10;
 const WITHOUT_VECTORS: [&str; 3] = ["checkpoint_rows", "snapshot_manifest", "snapshot_records"];
 
 /// Tests run one at a time, because the allocator counts for the whole process.
-fn alone() -> MutexGuard<'static, ()> {
+fn serialize_tests() -> MutexGuard<'static, ()> {
     static ONE: Mutex<()> = Mutex::new(());
     ONE.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
 }
@@ -68,7 +68,7 @@ fn run(target: &Target, of: &str, input: &[u8]) -> Result<DecodeOutcome, String>
 
 #[test]
 fn corpus_files_satisfy_properties() {
-    let _alone = alone();
+    let _alone = serialize_tests();
     let mut bytes = 0;
     for target in TARGETS {
         let (mut accepted, mut rejected) = (0, 0);
@@ -90,7 +90,7 @@ fn corpus_files_satisfy_properties() {
 
 #[test]
 fn corpus_mutations_satisfy_properties() {
-    let _alone = alone();
+    let _alone = serialize_tests();
     let mut broken = Vec::new();
     let only = std::env::var("CORPUS_TARGET").ok();
     let is_meant = |target: &&Target| only.as_ref().is_none_or(|name| name == target.name);
@@ -133,7 +133,7 @@ fn corpus_directories_and_binaries_match_targets() {
 
 #[test]
 fn raft_messages_with_boundary_values_satisfy_properties() {
-    let _alone = alone();
+    let _alone = serialize_tests();
     let target = TARGETS.iter().find(|target| target.name == "raft_messages").expect("a target");
     let mut broken = Vec::new();
     for input in ends::messages(1, 3000) {
@@ -145,7 +145,7 @@ fn raft_messages_with_boundary_values_satisfy_properties() {
 
 #[test]
 fn command_sequences_satisfy_properties() {
-    let _alone = alone();
+    let _alone = serialize_tests();
     let target = TARGETS.iter().find(|target| target.name == "command_sequence").expect("a target");
     for input in ends::choices(1, 300) {
         run(target, "a generated sequence", &input).unwrap_or_else(|broken| panic!("{broken}"));
@@ -155,7 +155,7 @@ fn command_sequences_satisfy_properties() {
 /// Tests the checks themselves: a target that panics and one that allocates too much are both detected.
 #[test]
 fn harness_detects_panics_and_excessive_allocation() {
-    let _alone = alone();
+    let _alone = serialize_tests();
     let caught = |run_body: fn(&[u8]) -> DecodeOutcome| {
         let target = Target { name: "bad", run: run_body };
         run(&target, "nothing", &[1, 2, 3]).is_err()

@@ -15,13 +15,13 @@ fn chain(writes: &[(u64, &str, &str)]) -> Vec<ChainWrite> {
     writes.iter().map(write).collect()
 }
 
-fn reported(operations: &[Operation], writes: &[(u64, &str, &str)]) -> Vec<String> {
+fn finding_messages(operations: &[Operation], writes: &[(u64, &str, &str)]) -> Vec<String> {
     exactly_once(VAULT, operations, &chain(writes)).iter().map(ChainFinding::to_string).collect()
 }
 
 /// The prefix of the only finding's message.
 fn kind(operations: &[Operation], writes: &[(u64, &str, &str)]) -> String {
-    let reported = reported(operations, writes);
+    let reported = finding_messages(operations, writes);
     assert_eq!(reported.len(), 1, "{reported:?}");
     reported[0].split(':').next().unwrap_or_default().to_owned()
 }
@@ -42,13 +42,13 @@ fn chain_with_all_acknowledged_writes_passes() {
     ];
     let writes =
         [(1, "k", "a"), (1, "l", "b"), (2, "k", "c"), (4, "k", ""), (5, "k", "g"), (6, "l", "")];
-    assert_eq!(reported(&operations, &writes), [""; 0]);
+    assert_eq!(finding_messages(&operations, &writes), [""; 0]);
 }
 
 #[test]
 fn lost_write_is_detected() {
     let operations = [set("k", "a").at(0, 10).written(1), set("k", "b").at(11, 20).written(2)];
-    let reported = reported(&operations, &[(1, "k", "a")]);
+    let reported = finding_messages(&operations, &[(1, "k", "a")]);
     assert_eq!(reported.len(), 1);
     assert!(reported[0].starts_with("lost write: client 0 sets \"k\" to b"), "{}", reported[0]);
     assert_eq!(kind(&[delete("k").at(0, 9).written(3)], &[]), "lost write");
@@ -56,7 +56,7 @@ fn lost_write_is_detected() {
 
 #[test]
 fn value_under_wrong_key_is_lost_and_phantom() {
-    let reported = reported(&[set("k", "a").at(0, 10).written(1)], &[(1, "l", "a")]);
+    let reported = finding_messages(&[set("k", "a").at(0, 10).written(1)], &[(1, "l", "a")]);
     assert_eq!(reported.len(), 2, "{reported:?}");
     assert!(reported[0].starts_with("lost write") && reported[1].starts_with("phantom write"));
 }
@@ -93,7 +93,7 @@ fn phantom_write_is_detected() {
 fn phantom_delete_is_detected_unless_outcome_unknown() {
     assert_eq!(kind(&[], &[(1, "k", "")]), "phantom write");
     let unknown = delete("k").at(0, 0).unknown();
-    assert_eq!(reported(std::slice::from_ref(&unknown), &[(1, "k", "")]), [""; 0]);
+    assert_eq!(finding_messages(std::slice::from_ref(&unknown), &[(1, "k", "")]), [""; 0]);
     assert_eq!(
         kind(std::slice::from_ref(&unknown), &[(1, "k", ""), (2, "k", "")]),
         "phantom write"
@@ -107,7 +107,7 @@ fn real_time_order_violation_is_detected() {
     let operations = [set("k", "a").at(0, 10).written(2), set("l", "b").at(11, 20).written(2)];
     assert_eq!(kind(&operations, &[(2, "k", "a"), (2, "l", "b")]), "real-time order violated");
     let together = [set("k", "a").at(0, 10).written(2), set("l", "b").at(10, 20).written(2)];
-    assert_eq!(reported(&together, &[(2, "k", "a"), (2, "l", "b")]), [""; 0]);
+    assert_eq!(finding_messages(&together, &[(2, "k", "a"), (2, "l", "b")]), [""; 0]);
 }
 
 #[test]

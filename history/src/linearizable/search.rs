@@ -60,7 +60,7 @@ impl Effect {
         }
     }
 
-    /// The value that the register must hold before it, if some operation wrote that value.
+    /// The value that this effect expects in the register, if another operation must have written it.
     pub(super) fn needs(self) -> Option<RegisterValue> {
         match self {
             Effect::See(value) | Effect::Replace(value, _) => (value > UNSEEN).then_some(value),
@@ -233,10 +233,10 @@ impl Budget {
 }
 
 impl Steps<'_> {
-    /// The configurations one step later. The last ones are tried first.
+    /// Returns the configurations that are reachable in one step. The search tries the last ones first.
     fn successors(&self, now: &Configuration) -> Vec<Configuration> {
         let (candidates, limit_ns) = self.candidates(now);
-        // A read that fits can be placed now: it changes nothing, and fits no better later.
+        // Linearize a matching read immediately: it does not change the register, so deferring it cannot help.
         let read = candidates.iter().find(|place| {
             let effect = self.replied[**place as usize].effect;
             effect.is_read() && effect.on(now.held).is_some()
@@ -280,8 +280,8 @@ impl Steps<'_> {
         (places, limit_ns)
     }
 
-    /// Adds unknown steps that may come next and change something. Of several with the same effect, only the first to
-    /// begin: it could take the place of any other.
+    /// Adds the steps with unknown outcome that may come next and change the register. Among steps with the same
+    /// effect, only the earliest is added, because it can substitute for any of the others.
     fn push_unknown(&self, now: &Configuration, limit_ns: u64, to: &mut Vec<Configuration>) {
         let mut tried = BTreeSet::new();
         let in_time = self.unknown.iter().take_while(|step| step.invoked_ns <= limit_ns);

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use super::search::{Budget, SearchOutcome, Step};
 use super::{Key, Window};
 
-/// Each search may use this fraction of the budget.
+/// A single search may use at most `1 / SEARCHES_MIN` of the minimization budget.
 const SEARCHES_MIN: usize = 4;
 
 /// The smallest subset of a key's steps that still has no order, in the order in which the operations began. Steps that
@@ -27,7 +27,7 @@ pub(super) fn find(key: &Key<'_>, budget: &mut Budget) -> Window {
         outcome == SearchOutcome::Illegal
     };
     let mut free = relax_after_violation(steps, &fails);
-    // Reads first: what remains of a contradiction is then mostly writes, which explain it.
+    // Relax reads first, so that the counterexample consists mostly of the writes that explain the violation.
     for only_reads in [true, false] {
         let mut chunk = steps.len().next_power_of_two();
         while chunk > 0 {
@@ -45,7 +45,9 @@ pub(super) fn find(key: &Key<'_>, budget: &mut Budget) -> Window {
             chunk /= 2;
         }
     }
-    let shown = shown(steps, &free).into_iter().map(|step| operations[step.operation].clone());
+    let shown = counterexample_steps(steps, &free)
+        .into_iter()
+        .map(|step| operations[step.operation].clone());
     let (operations, of) = (shown.collect(), operations.len());
     let is_minimization_incomplete = search.into_inner().1;
     Window { vault: *vault, key: (*name).to_owned(), operations, of, is_minimization_incomplete }
@@ -67,7 +69,7 @@ fn relax_after_violation(
     ends.get(place).map_or_else(|| later(u64::MAX), |end| later(*end))
 }
 
-/// The history with these steps relaxed. A write that began last of all is useless then, but harmless.
+/// Returns the history with the steps in `free` relaxed: reads are dropped, and writes get an unknown outcome.
 fn relax_steps(steps: &[Step], free: &BTreeSet<usize>) -> Vec<Step> {
     let keep = |(place, step): (usize, &Step)| {
         let is_free = free.contains(&place);
@@ -78,7 +80,7 @@ fn relax_steps(steps: &[Step], free: &BTreeSet<usize>) -> Vec<Step> {
 }
 
 /// The steps that are not relaxed, and the writes of the values that they refer to.
-fn shown(steps: &[Step], free: &BTreeSet<usize>) -> Vec<Step> {
+fn counterexample_steps(steps: &[Step], free: &BTreeSet<usize>) -> Vec<Step> {
     let bound = |place: &usize| !free.contains(place);
     let needed: BTreeSet<u32> =
         (0..steps.len()).filter(bound).filter_map(|place| steps[place].effect.needs()).collect();

@@ -46,7 +46,7 @@ impl<'a> Choices<'a> {
         alternatives[usize::from(self.below(count))]
     }
 
-    /// Usually `fitting`; otherwise an adjacent or boundary value.
+    /// Usually returns `fitting`; otherwise returns an adjacent or boundary value.
     pub(super) fn near(&mut self, fitting: u64) -> u64 {
         match self.below(16) {
             0..=12 => fitting,
@@ -55,7 +55,7 @@ impl<'a> Choices<'a> {
         }
     }
 
-    /// Usually a number in `first..=last`; otherwise as [`Choices::near`].
+    /// Usually returns a number in `first..=last`; otherwise behaves like [`Choices::near`].
     pub(super) fn within(&mut self, first: u8, last: u8) -> u64 {
         let fitting = first + self.below(last - first + 1);
         self.near(fitting.into())

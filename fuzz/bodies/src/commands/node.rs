@@ -70,7 +70,7 @@ impl Node {
         query::stored_row(&self.rows, vault).ok()
     }
 
-    /// The vaults that have a row, purged ones included.
+    /// Returns all vaults that have a row in the store, including purged vaults.
     pub(super) fn vaults(&self) -> Vec<(VaultRef, VaultRow)> {
         let mut vaults = Vec::new();
         query::each_vault(&self.rows, &mut |vault, row| vaults.push((vault, row.clone())))
@@ -78,7 +78,7 @@ impl Node {
         vaults
     }
 
-    /// An entity of `_system`.
+    /// Reads an entity of the `_system` vault.
     pub(super) fn entity<E: SystemEntity>(&self, key: &str) -> Option<E> {
         let read = query::entity(&self.rows, VaultRef::SYSTEM, key, None, 0);
         let (_, entity) = read.expect("_system can be read");

@@ -99,7 +99,7 @@ impl Generator<'_, '_> {
         ShardId(self.choices.near(fitting))
     }
 
-    /// A shard, usually with its current epoch and one of its replicas.
+    /// Picks a shard, usually together with its current epoch and one of its replicas.
     fn replica(&mut self) -> (ShardId, u64, ReplicaId) {
         let shard = self.shard_id();
         let Some(entity) = self.node.entity::<ShardEntity>(&shard_key(shard)) else {
@@ -113,7 +113,7 @@ impl Generator<'_, '_> {
         self.choices.of(&["a", "b", "c", &"n".repeat(NAME_BYTES_MAX)]).to_owned()
     }
 
-    /// A vault, usually with its current shard and owner epoch.
+    /// Picks a vault, usually together with its current shard and owner epoch.
     fn vault(&mut self) -> (VaultRef, ShardId, OwnerEpoch) {
         let namespace = self.choices.of(&[1, 1, 1, 2]);
         let vault = VaultRef::new(self.choices.near(namespace), self.choices.within(0, 2));

@@ -107,7 +107,7 @@ impl Generator<'_, '_> {
         }
     }
 
-    /// An adoption by the other data shard, or by the owner, which takes the vault back.
+    /// Generates a command by which a shard adopts the vault: the other data shard, or the owner when it aborts a move.
     fn adopt(&mut self, row: &VaultRow) -> (AdoptVault, ShardId, OwnerEpoch) {
         let log_epoch = self.choices.of(&[0, 0, row.log_epoch.saturating_add(1), u64::MAX]);
         let next = row.owner_epoch.next();
@@ -124,7 +124,7 @@ impl Generator<'_, '_> {
         let mut operations: Vec<_> =
             (0..=self.choices.below(3)).map(|_| self.operation()).collect();
         if self.choices.is_rare() {
-            // Enough keys for the state tree to have pages.
+            // Write enough keys for the state tree to have pages.
             let is_set = self.choices.flag();
             operations.extend((0..40).map(|number| format!("k{number}")).map(|key| match is_set {
                 true => Operation::SetEntity { key, value: vec![], expires_at: 0, condition: None },
@@ -134,7 +134,7 @@ impl Generator<'_, '_> {
         WriteCommand { tx_id: TxId([1; 16]), client, dedup, actor: String::new(), operations }
     }
 
-    /// A client ID, its deduplication mode, and a sequence number that is usually its next one.
+    /// Picks a client ID, a deduplication mode, and a sequence number that is usually the client's next one.
     fn session(&mut self) -> (String, Dedup, u64) {
         let number = self.choices.below(3);
         let client = "c".repeat([1, 0, CLIENT_ID_BYTES_MAX][usize::from(number)]);
@@ -180,8 +180,8 @@ impl Generator<'_, '_> {
         }
     }
 
-    /// A block after the tip. It has the tip's state root, so it is reproduced only if it changes no key; otherwise the
-    /// vault gets the block that its transactions lead to, which the next command continues.
+    /// Generates a command that restores the block after the tip. The block reuses the tip's state root, so it matches
+    /// only if it changes no key. Otherwise the vault stores the recomputed block, and the next command builds on that.
     fn restore(&mut self, row: &VaultRow) -> RestoreBlocks {
         let Ok((tip, _)) = query::block_header(&self.node.rows, self.vault, row.height) else {
             return RestoreBlocks::default();
@@ -251,7 +251,8 @@ impl Generator<'_, '_> {
         }
     }
 
-    /// A checkpoint with the true root, if the log has that size: apply does not compare roots.
+    /// Generates a checkpoint command. It has the correct root if the log has that size, because apply does not check
+    /// roots.
     fn checkpoint(&mut self, row: &VaultRow) -> RecordCheckpoint {
         let size = self.choices.of(&[row.log_size, 1, 0, u64::MAX]);
         let root = query::log_root(&self.node.rows, self.vault, size).unwrap_or(Digest::ZERO);

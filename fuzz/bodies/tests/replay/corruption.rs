@@ -12,8 +12,8 @@ const COSTLY: &[(&str, usize)] = &[
     ("verified_list", 60),
     ("verified_read", 60),
 ];
-/// The maximum for all other targets.
-const FORMS_MAX: usize = 1500;
+/// Maximum number of mutations per file for targets that are not listed as slow.
+const MUTATIONS_MAX: usize = 1500;
 
 /// Mutations of an input, in a deterministic order.
 pub(crate) fn all(target: &str, input: &[u8]) -> Vec<Vec<u8>> {
@@ -33,8 +33,9 @@ pub(crate) fn all(target: &str, input: &[u8]) -> Vec<Vec<u8>> {
             corrupt.push([input, &input[place..]].concat());
         }
     }
-    let most = COSTLY.iter().find(|(name, _)| *name == target).map_or(FORMS_MAX, |(_, most)| *most);
-    let mut tried: Vec<Vec<u8>> = evenly(corrupt, most);
+    let most =
+        COSTLY.iter().find(|(name, _)| *name == target).map_or(MUTATIONS_MAX, |(_, most)| *most);
+    let mut tried: Vec<Vec<u8>> = sample_evenly(corrupt, most);
     tried.push([input, &[0]].concat());
     tried.push([input, input].concat());
     tried.push([&[0], input].concat());
@@ -42,7 +43,7 @@ pub(crate) fn all(target: &str, input: &[u8]) -> Vec<Vec<u8>> {
 }
 
 /// Samples at most `most` mutations evenly. The stride is odd, so that every kind of mutation is included.
-fn evenly(all: Vec<Vec<u8>>, most: usize) -> Vec<Vec<u8>> {
+fn sample_evenly(all: Vec<Vec<u8>>, most: usize) -> Vec<Vec<u8>> {
     let stride = all.len().div_ceil(most).max(1) | 1;
     all.into_iter().step_by(stride).collect()
 }

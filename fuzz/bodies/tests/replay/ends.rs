@@ -5,20 +5,20 @@ use std::ops::Range;
 
 use prost::encoding::{bytes, uint64};
 
-/// Terms around those of the target's shard.
+/// Raft terms near the current term of the fuzzed shard, and the extreme values.
 const TERMS: [u64; 6] = [0, 5, 6, 6, 7, u64::MAX];
 /// Log indexes near the bounds of the fuzz target's Raft log.
 const INDEXES: [u64; 11] = [0, 4, 5, 6, 8, 9, 10, 11, 38, u64::MAX - 1, u64::MAX];
 /// All message types, and one that does not exist.
 const KINDS: Range<u64> = 0..20;
 
-/// Inputs for the target `raft_messages`, the same for the same seed.
+/// Generates inputs for the `raft_messages` target, deterministically from a seed.
 pub(crate) fn messages(seed: u64, count: usize) -> Vec<Vec<u8>> {
     let mut draw = Draw(seed);
     (0..count).map(|_| (0..draw.of(&[1, 1, 2, 4])).flat_map(|_| draw.message()).collect()).collect()
 }
 
-/// Random inputs for a target that reads its input as a series of choices, the same for the same seed.
+/// Generates random inputs for a target that reads a series of choices, deterministically from a seed.
 pub(crate) fn choices(seed: u64, count: usize) -> Vec<Vec<u8>> {
     let mut draw = Draw(seed);
     let mut input = || (0..draw.of(&[200, 600, 1500])).map(|_| draw.below(256) as u8).collect();
@@ -40,7 +40,7 @@ impl Draw {
         choices[self.below(choices.len() as u64) as usize]
     }
 
-    /// One message, with the header that the target expects.
+    /// Generates one Raft message, prefixed with the header that the fuzz target expects.
     fn message(&mut self) -> Vec<u8> {
         let to = 1 + self.below(3);
         let from = 1 + (to + self.below(2)) % 3;

@@ -9,7 +9,7 @@ use proptest::sample::Index;
 use super::*;
 use crate::brute_force::OPERATIONS_MAX;
 
-/// A planned operation: what, when, at which point it takes effect, and what its client learns.
+/// A generated operation: its call, its interval, its linearization point, and the outcome that its client sees.
 #[derive(Clone, Debug)]
 struct Plan {
     call: u8,
@@ -88,7 +88,7 @@ fn run(plans: &[Plan]) -> Vec<Operation> {
     operations
 }
 
-/// A register. The heights that it returns do not matter.
+/// Executes a call on a model register. The returned heights are arbitrary.
 fn register(call: &Call, held: &mut Option<Vec<u8>>) -> Reply {
     let then = match call {
         Call::Read => return Reply::Value(held.clone()),

@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 
 use super::*;
 
-/// Concurrent operations: `sets` sets, a read of each, and after all of them a read of a value that none can have left.
-/// Every order of the sets has to be tried.
-fn hard(key: &str, sets: usize) -> Vec<Operation> {
+/// Builds a non-linearizable history that is expensive to search: `sets` concurrent writes, a concurrent read of each
+/// value, and a final impossible read. The checker has to try every order of the writes.
+fn hard_history(key: &str, sets: usize) -> Vec<Operation> {
     let values: Vec<String> = (0..sets).map(|number| format!("v{number}")).collect();
     let set = values.iter().map(|value| set(key, value).at(0, 100).written(1));
     let read = values.iter().map(|value| read(key).at(0, 100).saw(Some(value)));
     set.chain(read).chain([super::read(key).at(200, 201).saw(None)]).collect()
 }
 
-fn stale(key: &str) -> Vec<Operation> {
+fn stale_history(key: &str) -> Vec<Operation> {
     vec![
         set(key, "a").at(0, 1).written(1),
         set(key, "b").at(2, 3).written(2),
@@ -21,7 +21,7 @@ fn stale(key: &str) -> Vec<Operation> {
     ]
 }
 
-fn good(key: &str) -> Vec<Operation> {
+fn linearizable_history(key: &str) -> Vec<Operation> {
     vec![set(key, "a").at(0, 1).written(1), read(key).at(2, 3).saw(Some("a"))]
 }
 
@@ -43,12 +43,12 @@ fn key_of(finding: &KeyFinding) -> &str {
 fn budget_is_shared_and_every_bad_key_is_reported() {
     const BOUND: usize = 100_000;
     const SETS: usize = 16;
-    // One such key uses its whole budget, so a limit per key would cost that much for each of them.
-    let (_, alone) = check_counted(&hard("h", SETS), BOUND);
+    // Each hard key exhausts any budget that it gets, so a per-key limit would multiply the total cost.
+    let (_, alone) = check_counted(&hard_history("h", SETS), BOUND);
     assert!((BOUND / 2..BOUND / 2 + 100).contains(&alone), "{alone}");
-    let hard_keys = (0..200).flat_map(|number| hard(&format!("hard {number}"), SETS));
-    let stale_keys = (0..50).flat_map(|number| stale(&format!("stale {number}")));
-    let good_keys = (0..50).flat_map(|number| good(&format!("good {number}")));
+    let hard_keys = (0..200).flat_map(|number| hard_history(&format!("hard {number}"), SETS));
+    let stale_keys = (0..50).flat_map(|number| stale_history(&format!("stale {number}")));
+    let good_keys = (0..50).flat_map(|number| linearizable_history(&format!("good {number}")));
     let operations: Vec<Operation> = hard_keys.chain(stale_keys).chain(good_keys).collect();
     let (findings, spent) = check_counted(&operations, BOUND);
     assert!(spent <= BOUND + 100, "{spent}");
@@ -79,19 +79,20 @@ fn budget_is_shared_and_every_bad_key_is_reported() {
         }
     }
     assert_eq!(kinds, [WINDOWS_MAX, 50 - WINDOWS_MAX, 200]);
-    // Half of the limit, used up by the short first search of each key; later keys were not even started.
+    // The first pass used up the half of the budget that decides keys, so the later keys were never searched.
     assert!((40..=50).contains(&searched), "{searched}");
     assert_eq!(linearizable(&operations, BOUND), findings);
 }
 
 #[test]
 fn budget_left_by_easy_keys_goes_to_hard_key() {
-    let hard_key = hard("hard", 12);
+    let hard_key = hard_history("hard", 12);
     let needed = cost(&hard_key);
     assert!((FIRST_SEARCH_MAX * DEEPER..200_000).contains(&needed), "{needed}");
     let mut operations = hard_key;
-    operations.extend((0..300).flat_map(|number| good(&format!("good {number}"))));
-    // Three times what it needs, for 301 results: equal shares would be a hundredth of that.
+    operations.extend((0..300).flat_map(|number| linearizable_history(&format!("good {number}"))));
+    // The budget for deciding keys is three times what the hard key needs. Split evenly among 301 keys, it would not
+    // suffice.
     let (findings, spent) = check_counted(&operations, 6 * needed);
     let [KeyFinding::NotLinearizable(window)] = &findings[..] else { panic!("{findings:?}") };
     assert_eq!(window.key, "hard");
@@ -105,8 +106,8 @@ fn budget_left_by_easy_keys_goes_to_hard_key() {
 
 #[test]
 fn window_reports_incomplete_minimization() {
-    let operations = hard("k", 8);
-    // Enough for the result, but each search for a window may have an eighth of that.
+    let operations = hard_history("k", 8);
+    // The budget suffices to find the violation, but each minimization search gets only an eighth of it.
     let findings = linearizable(&operations, 4 * cost(&operations));
     let [KeyFinding::NotLinearizable(window)] = &findings[..] else { panic!("{findings:?}") };
     assert!(window.is_minimization_incomplete, "{window}");
@@ -118,7 +119,8 @@ fn window_reports_incomplete_minimization() {
 
 #[test]
 fn unminimized_keys_are_reported_as_not_linearizable() {
-    let operations: Vec<Operation> = ["k", "l", "m", "n"].into_iter().flat_map(stale).collect();
+    let operations: Vec<Operation> =
+        ["k", "l", "m", "n"].into_iter().flat_map(stale_history).collect();
     let findings = linearizable(&operations, CONFIGURATIONS_MAX_DEFAULT);
     assert_eq!(findings.len(), 4);
     assert!(findings.iter().all(|found| found.to_string().starts_with("not linearizable: ")));
