@@ -272,6 +272,27 @@ fn acknowledgment_beyond_leader_log_is_ignored() {
 }
 
 #[test]
+fn replication_resumes_after_snapshot_of_acknowledged_entries() {
+    let mut replica = replica();
+    replica.campaign(0);
+    take(&mut replica, MessageType::MsgRequestPreVoteResponse, 0);
+    take(&mut replica, MessageType::MsgRequestVoteResponse, 0);
+    take(&mut replica, MessageType::MsgAppendResponse, 6);
+    let state = |replica: &RaftReplica| replica.raw.raft.prs().get(2).unwrap().state;
+    // Replica 2 is offered a snapshot that ends at the entry that it has just acknowledged.
+    replica.raw.store().offers.borrow_mut().take_ready_snapshot(2, 0);
+    replica.raw.raft.mut_prs().get_mut(2).unwrap().become_snapshot(6);
+    take(&mut replica, MessageType::MsgAppendResponse, 6);
+    assert_eq!(
+        state(&replica),
+        raft::ProgressState::Snapshot,
+        "raft-rs ignores the acknowledgment"
+    );
+    replica.tick_offers();
+    assert_eq!(state(&replica), raft::ProgressState::Probe);
+}
+
+#[test]
 fn replica_that_lost_entries_votes_only_after_entry_of_later_term() {
     let vote = |replica: &mut RaftReplica, term| {
         let effects = report(replica, 2, MessageType::MsgRequestVote, |message| {
