@@ -2,6 +2,7 @@
 //!
 //! Time and all observations are inputs, so the simulator runs exactly the code that ships.
 
+mod bundle_chain;
 pub mod controllers;
 pub mod members;
 pub mod planner;

@@ -38,6 +38,7 @@ mod reports;
 mod service;
 mod snapshot;
 mod splits;
+mod stalls;
 mod stuck_replicas;
 #[cfg(test)]
 mod tests;
@@ -46,7 +47,7 @@ mod wait;
 
 pub use blocker::PlanBlocker;
 pub use dry_run::{DryRun, PlanRequest, dry_run};
-pub use metadata::PlacementMetadata;
+pub use metadata::{LinkSigners, PlacementMetadata};
 pub use neighbors::check_nodes;
 pub use replies::{LEADERLESS_EXIT_AFTER, ReportReplies, ReportReply};
 pub use reports::{

@@ -99,8 +99,6 @@ impl World {
             // Without a quorum, `_system` has no planner that could report anything.
             None => self.metadata.shard(ShardId::SYSTEM).is_some_and(|it| self.lacks_quorum(it)),
         };
-        let is_blocked =
-            is_blocked || self.metadata.shards.iter().any(|it| self.needs_abandoned_voter(it));
         self.operator.blocked_polls = if is_blocked { self.operator.blocked_polls + 1 } else { 0 };
         if self.operator.blocked_polls >= BLOCKED_POLLS && self.add_capacity() {
             self.operator.blocked_polls = 0;
@@ -109,9 +107,9 @@ impl World {
     }
 
     fn is_true(&self, blocker: &PlanBlocker) -> bool {
-        let Some(shard) = blocker.shard().and_then(|shard| self.metadata.shard(shard)) else {
-            return false;
-        };
+        // Only `_system` has signers, so that blocker names no shard.
+        let shard = blocker.shard().unwrap_or(ShardId::SYSTEM);
+        let Some(shard) = self.metadata.shard(shard) else { return false };
         let eligible = self.eligible_nodes();
         match *blocker {
             PlanBlocker::NoMajority { alive, voters, .. } => {
@@ -127,11 +125,12 @@ impl World {
                 } else {
                     self.metadata.replication_factor
                 };
-                // Without a leader, learners are stuck, and the planner looks for nodes to replace them.
-                let spare = spare.count();
-                placed + spare < staying.count().max(factor)
-                    || (spare == 0 && self.lacks_quorum(shard))
+                placed + spare.count() < staying.count().max(factor)
             }
+            PlanBlocker::NoLeader { node, .. } => {
+                !self.is_running(node) && self.lacks_quorum(shard)
+            }
+            PlanBlocker::TooFewSigners { .. } => self.lacks_quorum(shard),
             PlanBlocker::NodeUnavailable { node, .. } => !eligible.contains(&node),
             PlanBlocker::ReplicaDown { node, .. } => !self.is_running(node),
             _ => false,
@@ -151,10 +150,11 @@ impl World {
             .voter_sets()
             .iter()
             .any(|set| 2 * set.iter().filter(is_available).count() <= set.len())
+            || self.needs_abandoned_voter(shard)
     }
 
-    /// True if a shard lacks a quorum in a voter set that still includes an abandoned replica. The planner cannot see
-    /// this (`FINDINGS.md`), so the operator only learns that the shard has no leader, or that a bundle has no link.
+    /// True if a shard lacks a quorum in a voter set that still includes an abandoned replica: its Raft configuration,
+    /// or the signers of a trust bundle.
     fn needs_abandoned_voter(&self, shard: &ShardEntity) -> bool {
         let is_abandoned =
             |id| shard.replicas.iter().any(|one| one.replica_id == id && is_abandoned(one));

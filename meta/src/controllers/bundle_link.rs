@@ -2,9 +2,9 @@
 //!
 //! A link is verified before it is stored, because a broken chain can never be repaired once the voters' keys are gone.
 
-use ledger_meta_commands::{EntityView, FIRST_BUNDLE, StoreBundleLink, SystemCommand};
+use ledger_meta_commands::{StoreBundleLink, SystemCommand};
 use ledger_proof::bundle_link::follow_link;
-use ledger_proof::system_entity::{bundle_key, bundle_link_key};
+use ledger_proof::system_entity::bundle_key;
 use ledger_proof::{DecodeError, ReadFault, TrustBundle, VerifiedRead, VerifyError};
 use thiserror::Error;
 
@@ -26,26 +26,6 @@ pub(super) enum LinkError {
     Rejected(#[from] VerifyError),
     #[error("the trust bundle in the link proof does not match the metadata")]
     OtherBundle,
-}
-
-/// The first bundle in the local replica that needs a link but has none; `None` if the chain is complete.
-pub(super) fn first_unlinked(node: &dyn NodeView) -> Result<Option<u64>, ReadFault> {
-    first_unlinked_in(node.system())
-}
-
-/// A quorum recovery of `_system` starts a new chain with an empty link. The bundles before it need no links, and could
-/// not get any: their voters are lost, and they name the previous log epoch.
-fn first_unlinked_in(system: &dyn EntityView) -> Result<Option<u64>, ReadFault> {
-    let (mut sequence, mut first) = (FIRST_BUNDLE + 1, None);
-    while system.get(&bundle_key(sequence))?.is_some() {
-        match system.get(&bundle_link_key(sequence))? {
-            None => first = first.or(Some(sequence)),
-            Some(link) if link.is_empty() => first = None,
-            Some(_) => {}
-        }
-        sequence += 1;
-    }
-    Ok(first)
 }
 
 /// Checks that a client that trusts the previous bundle can follow the link to this one without user consent.
@@ -71,36 +51,4 @@ pub(super) fn store_link(cx: &mut Context<'_>, sequence: u64) -> Poll<Result<(),
     try_ok!(cx.read(|node| check(node).map_err(|error| failed(error.to_string()))));
     let command = SystemCommand::StoreBundleLink(StoreBundleLink { sequence, link });
     Ok(update_metadata(cx, &command)?.map(drop))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The links of the bundles after the first one.
-    struct Links(Vec<Option<&'static [u8]>>);
-
-    impl EntityView for Links {
-        fn get(&self, key: &str) -> Result<Option<Vec<u8>>, ReadFault> {
-            let found = (FIRST_BUNDLE + 1..).zip(&self.0).find_map(|(sequence, link)| match key {
-                _ if key == bundle_key(sequence) => Some(Vec::new()),
-                _ if key == bundle_link_key(sequence) => link.map(<[u8]>::to_vec),
-                _ => None,
-            });
-            Ok(found)
-        }
-
-        fn scan(&self, _: &str, _: &mut dyn FnMut(&str, &[u8]) -> bool) -> Result<(), ReadFault> {
-            unreachable!("bundles are read by their keys");
-        }
-    }
-
-    #[test]
-    fn bundles_before_a_quorum_recovery_need_no_link() {
-        let (proof, recovery): (Option<&[u8]>, Option<&[u8]>) = (Some(b"proof"), Some(b""));
-        let first = |links| first_unlinked_in(&Links(links)).unwrap();
-        assert_eq!(first(vec![proof, None, None]), Some(3));
-        assert_eq!(first(vec![proof, None, recovery]), None);
-        assert_eq!(first(vec![None, recovery, proof, None]), Some(5));
-    }
 }

@@ -13,12 +13,13 @@ use ledger_types::{ReplicaId, ShardId};
 use tracing::{debug, info};
 
 use super::action::LocalCommand;
-use super::bundle_link::{first_unlinked, store_link};
+use super::bundle_link::store_link;
 use super::metadata::{await_change, confirm_cached};
 use super::operation::{Context, Poll};
 use super::outcome::{Outcome, Requeue};
 use super::propose::report_to_system;
 use super::view::NodeView;
+use crate::bundle_chain::first_unlinked;
 use crate::members::{Progress, ShardView, Step, next_step};
 
 /// Interval between checks during a membership change, in which each step is one entry of the shard's log.
@@ -69,7 +70,7 @@ fn observe(
 ) -> Result<(Option<Work>, Option<u64>), String> {
     // Only a change of the voters of `_system` creates trust bundles.
     let needs_links = entity.id == ShardId::SYSTEM && entity.is_changing() && node.leads(entity.id);
-    let unlinked = if needs_links { first_unlinked(node) } else { Ok(None) };
+    let unlinked = if needs_links { first_unlinked(node.system()) } else { Ok(None) };
     let unlinked = unlinked.map_err(|fault| format!("failed to read trust bundles: {fault}"))?;
     let status = node.status(entity.id);
     Ok((status.and_then(|status| work(entity, &status, unlinked.is_none())), unlinked))

@@ -46,6 +46,12 @@ pub enum PlanBlocker {
          `ledger-admin recover-quorum` if the nodes are permanently lost"
     )]
     NoMajority { shard: ShardId, alive: usize, voters: usize },
+    /// A changing shard elects no leader, although a quorum of the voters in its metadata is alive.
+    #[error(
+        "shard {shard} cannot elect a leader to complete its membership change; restart node ID {node}, whose vote it \
+         may need"
+    )]
+    NoLeader { shard: ShardId, node: NodeId },
     #[error(
         "node ID {node} was recently reachable; shut it down permanently before declaring it lost"
     )]
@@ -94,6 +100,7 @@ impl PlanBlocker {
             PlanBlocker::UnknownShard { .. } => "UNKNOWN_SHARD",
             PlanBlocker::ShardChanging { .. } => "SHARD_CHANGING",
             PlanBlocker::NoMajority { .. } => "NO_MAJORITY",
+            PlanBlocker::NoLeader { .. } => "NO_LEADER",
             PlanBlocker::NodeAlive { .. } => "NODE_ALIVE",
             PlanBlocker::NodeUnresponsive { .. } => "NODE_SILENT",
             PlanBlocker::MajorityAlive { .. } => "MAJORITY_ALIVE",
@@ -113,6 +120,7 @@ impl PlanBlocker {
             | PlanBlocker::UnknownShard { shard }
             | PlanBlocker::ShardChanging { shard }
             | PlanBlocker::NoMajority { shard, .. }
+            | PlanBlocker::NoLeader { shard, .. }
             | PlanBlocker::MajorityAlive { shard }
             | PlanBlocker::ShardLost { shard }
             | PlanBlocker::OtherReplicaAhead { shard, .. }
@@ -129,6 +137,7 @@ impl PlanBlocker {
         match self {
             PlanBlocker::UnknownNode { node }
             | PlanBlocker::NodeRemoved { node }
+            | PlanBlocker::NoLeader { node, .. }
             | PlanBlocker::NodeAlive { node }
             | PlanBlocker::NodeUnresponsive { node }
             | PlanBlocker::OtherReplicaAhead { node, .. }

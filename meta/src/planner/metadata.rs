@@ -12,6 +12,16 @@ use ledger_router::Directory;
 use ledger_types::{NodeId, ShardId};
 
 use super::{Neighbor, REPLICATION_FACTOR_MAX};
+use crate::bundle_chain::signing_bundle;
+
+/// The nodes whose signatures a membership change of `_system` needs for its next trust bundle link.
+#[derive(Clone, Debug)]
+pub struct LinkSigners {
+    /// The voters of the preceding trust bundle, which may include abandoned learners.
+    pub nodes: Vec<NodeId>,
+    /// How many of them must sign.
+    pub required: usize,
+}
 
 /// The metadata that placement depends on.
 #[derive(Clone, Debug)]
@@ -24,6 +34,8 @@ pub struct PlacementMetadata {
     pub replication_factor: usize,
     /// How many voters must sign a checkpoint.
     pub threshold: Threshold,
+    /// The signers of the first missing trust bundle link; `None` unless a change of `_system` is waiting for one.
+    pub link_signers: Option<LinkSigners>,
     /// The cluster's feature level.
     pub feature_level: u32,
     /// Nodes that are being removed permanently.
@@ -59,6 +71,7 @@ impl PlacementMetadata {
                 .ok()?
                 .clamp(1, REPLICATION_FACTOR_MAX),
             threshold: directory.trust_bundle().map_or(Threshold::Majority, |one| one.threshold),
+            link_signers: link_signers(directory, entities),
             feature_level: directory.cluster()?.feature_level,
             decommissioned,
             tombstones: tombstones.collect(),
@@ -67,6 +80,13 @@ impl PlacementMetadata {
             nodes,
         })
     }
+}
+
+fn link_signers(directory: &Directory, entities: &dyn EntityView) -> Option<LinkSigners> {
+    directory.shard(ShardId::SYSTEM).filter(|system| system.is_changing())?;
+    let bundle = signing_bundle(entities)?;
+    let nodes: Vec<NodeId> = bundle.voters.iter().map(|voter| voter.node).collect();
+    Some(LinkSigners { required: bundle.required(nodes.len()), nodes })
 }
 
 fn moving_shards(entities: &dyn EntityView) -> Option<BTreeSet<ShardId>> {

@@ -275,6 +275,14 @@ impl ReportTable {
         is_fresh.then(|| (record.node, now.saturating_sub(record.since)))
     }
 
+    /// True if a voter recently reported leading the shard or following a leader. Only its followers report a leader
+    /// that the metadata still lists as a learner.
+    pub fn has_leader(&self, now: Duration, shard: ShardId) -> bool {
+        let mut voters = self.followed.range((shard, NodeId(0))..=(shard, NodeId(u64::MAX)));
+        self.leader(now, shard).is_some()
+            || voters.any(|(_, (_, at))| now.saturating_sub(*at) <= REPORT_TIMEOUT)
+    }
+
     /// The load that the shard's last known leader reported; zeros if there was no report yet.
     pub fn load(&self, shard: ShardId) -> ShardLoad {
         let load = self.leaders.get(&shard).map(|record| record.load.clone());
@@ -354,6 +362,14 @@ mod tests {
         follows(&mut table, 5, 1, 2);
         leads(&mut table, 6, 2, 8);
         assert_eq!(leader(&table, 6), Some(2));
+    }
+
+    #[test]
+    fn shard_has_leader_while_a_voter_follows_one() {
+        let mut table = ReportTable::new(Duration::ZERO);
+        follows(&mut table, 0, 2, 4);
+        assert!(table.has_leader(REPORT_TIMEOUT, SHARD));
+        assert!(!table.has_leader(REPORT_TIMEOUT + REPORT_INTERVAL, SHARD));
     }
 
     #[test]

@@ -12,6 +12,7 @@ use ledger_types::NodeId;
 use super::departures::BlockedShutdowns;
 use super::health::CONFIRMED_LOST_AFTER;
 use super::metadata::PlacementMetadata;
+use super::stalls::note_stalls;
 use super::wait::{WAITS_MAX, Wait, WaitReason};
 use super::{
     ClusterView, Plan, PlanReason, PlannerSettings, REPORT_TIMEOUT, ReplicaChange, ReportTable,
@@ -52,6 +53,7 @@ impl ClusterSnapshot {
     /// Plans the next steps. This takes hundreds of milliseconds in a large cluster.
     pub fn plan(&self) -> Plan {
         let mut plan = plan(&self.view());
+        note_stalls(&self.view(), self.metadata.link_signers.as_ref(), &mut plan.blockers);
         let retirements = self.drained_nodes().filter_map(|node| self.retirement_wait(node));
         let waits = self.shutdowns.waits.iter().cloned().chain(retirements).chain(plan.waits);
         plan.waits = waits.take(WAITS_MAX).collect();

@@ -13,6 +13,7 @@ mod scaling;
 mod service;
 mod splits;
 mod stages;
+mod stalls;
 
 /// Maximum number of rounds in which an undisturbed cluster must converge.
 const ROUNDS_MAX: usize = 400;

@@ -97,6 +97,7 @@ impl Service {
             shards,
             replication_factor: settings.replication_factor,
             threshold: settings.threshold,
+            link_signers: None,
             feature_level: settings.feature_level,
             decommissioned: self.decommissioned.clone(),
             tombstones: self.tombstones.clone(),
