@@ -82,8 +82,8 @@ pub struct ClientConfig {
     pub connect_timeout: Duration,
     /// HTTP/2 connections to each node; calls are spread over them.
     pub connections_per_node: usize,
-    /// Once this client and its clones have this many writes in progress, further ones share one stream to each leader
-    /// instead of using a request each; `usize::MAX` disables that.
+    /// Number of concurrent writes, across clones of this client, from which writes are multiplexed onto one stream per
+    /// leader. `usize::MAX` disables multiplexing.
     pub stream_writes_from: usize,
     /// Name under which the cluster deduplicates this client's writes: at most 256 bytes, 40 fewer with a guard.
     pub client_id: String,

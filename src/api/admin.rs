@@ -25,7 +25,7 @@ use tonic::{Request, Response, Status};
 use crate::api::service::{Api, methods};
 use crate::error::Failure;
 
-/// The error for a published method whose function this implementation provides in another way.
+/// Rejects a published RPC that this server does not implement. `why` names the alternative.
 pub(crate) fn not_offered<A>(
     method: &'static str,
     why: &'static str,

@@ -136,7 +136,7 @@ impl Transport {
     }
 
     /// False for a node without a known address. Nothing is queued for it, as there is nowhere to send it.
-    fn has_slot(&self, node: NodeId) -> bool {
+    fn has_address(&self, node: NodeId) -> bool {
         let is_known = |lane| self.lanes.read().contains_key(&(node, lane));
         is_known(Lane::Data)
             || is_known(Lane::Control)
@@ -170,7 +170,7 @@ impl Outbox for Transport {
         let metrics = self.shared.state.metrics();
         for OutMessage { node, lane, message } in messages {
             let known = touched.iter().position(|one| (one.0, one.1) == (node, lane));
-            if known.is_none() && !self.has_slot(node) {
+            if known.is_none() && !self.has_address(node) {
                 add(&metrics.dropped_unsent, 1);
                 if !lost.contains(&node) {
                     lost.push(node);

@@ -90,7 +90,7 @@ async fn change_factor(tool: &Tool, client: &Client) {
 }
 
 /// Waits until three replicas of each vault have converged, wherever they are, and asserts that they have its writes.
-pub(super) async fn assert_kept(cluster: &Cluster, acknowledged: AcknowledgedWrites) {
+pub(super) async fn assert_writes_survived(cluster: &Cluster, acknowledged: AcknowledgedWrites) {
     for (vault, written) in acknowledged {
         let holders = eventually("three nodes have the vault", || async {
             let mut holders = Vec::new();
@@ -226,7 +226,7 @@ async fn new_nodes_get_replicas_and_replace_all_initial_members() {
 
     // Afterwards, none of the signers in the initial trust bundle is left.
     replace_initial_members(&mut cluster).await;
-    assert_kept(&cluster, acknowledged).await;
+    assert_writes_survived(&cluster, acknowledged).await;
     assert_verified(&verifier(&cluster, &first_bundle).await, vaults[0]).await;
 }
 
@@ -266,7 +266,7 @@ async fn decommissioned_nodes_rejoin_with_old_data_directories() {
     let after = placed("they have replicas again", both_are_used).await;
     assert!(after[3..].iter().all(|node| node.node_id > 5), "they are new nodes: {after:?}");
     load.wait_more(5).await;
-    assert_kept(&cluster, load.finish().await).await;
+    assert_writes_survived(&cluster, load.finish().await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -327,7 +327,7 @@ async fn lost_node_replicas_are_replaced() {
     assert_eq!((dead.membership(), dead.replicas), (v1::NodeMembership::Active, 0));
     load.wait_more(5).await;
     let mut acknowledged = load.finish().await;
-    assert_kept(&cluster, acknowledged.clone()).await;
+    assert_writes_survived(&cluster, acknowledged.clone()).await;
 
     // The node returns as a member without replicas.
     cluster.resume(2).await;
@@ -339,7 +339,7 @@ async fn lost_node_replicas_are_replaced() {
     .await;
     // The data that the source shard released on that node is retained for another ten minutes.
     acknowledged.remove(&vaults[0]);
-    assert_kept(&cluster, acknowledged).await;
+    assert_writes_survived(&cluster, acknowledged).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,7 +6,7 @@ use ledger_types::ShardId;
 use serde_json::json;
 
 use super::command_line::Tool;
-use super::elastic_nodes::{SPEED, assert_kept, placed};
+use super::elastic_nodes::{SPEED, assert_writes_survived, placed};
 use super::elastic_vaults::{PAUSE_MAX_MS, audit};
 use super::harness::*;
 use super::load::{Announcements, Load};
@@ -92,7 +92,7 @@ async fn relocation_survives_loss_of_system_leader() {
     load.wait_more(5).await;
 
     let acknowledged = load.finish().await;
-    assert_kept(&cluster, acknowledged).await;
+    assert_writes_survived(&cluster, acknowledged).await;
     let left: Vec<u64> = shards(&client).await.unwrap().iter().map(|shard| shard.shard).collect();
     assert_eq!(left, [1, 2, 3], "the transit shards are removed");
     let holders = cluster.replicas();

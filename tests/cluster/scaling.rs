@@ -7,7 +7,8 @@ use ledger::test_hooks::PLANNER_SPEED_VARIABLE;
 
 use super::command_line::Tool;
 use super::elastic_nodes::{
-    MOVES_TIME_MAX, SPEED, assert_kept, decommission, nodes, placed, wait_shards, wait_three_voters,
+    MOVES_TIME_MAX, SPEED, assert_writes_survived, decommission, nodes, placed, wait_shards,
+    wait_three_voters,
 };
 use super::harness::*;
 use super::load::Load;
@@ -78,7 +79,7 @@ async fn restart_after_scale_down_replaces_absent_nodes() {
     decommission(&tool, "3 4").await;
     wait_three_voters(&client, &["3", "4"]).await;
     load.wait_more(5).await;
-    assert_kept(&cluster, load.finish().await).await;
+    assert_writes_survived(&cluster, load.finish().await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -65,9 +65,9 @@ pub enum Comparison {
     Etcd,
     /// The throughput of etcd. The target is a minimum ratio, with a p99 latency no higher than etcd's.
     EtcdAtLeast {
-        /// The ratio on processors with SHA instructions.
+        /// The minimum ratio to etcd on processors with SHA instructions.
         with_sha: f64,
-        /// The ratio on processors without SHA instructions.
+        /// The minimum ratio to etcd on processors without SHA instructions.
         without_sha: f64,
     },
     /// The servers' CPU time per operation under the same load on [`VAULTS`] vaults. The target is a maximum ratio.
