@@ -73,17 +73,28 @@ pub(super) fn create(cx: &mut Context<'_>, shard: ShardId) -> Poll<Outcome> {
 
 /// The boot record of a new local replica.
 ///
-/// All initial replicas of a shard must start with exactly the same voters, so only the original entity (epoch 1, no
-/// added replica) may seed the configuration. A replica that sees a later entity starts with an empty configuration and
-/// receives a snapshot, even if it is an initial replica that was offline until then. Starting at the beginning of the
-/// log with the current voters would vote for a history that the shard never had.
+/// All initial replicas of a shard must start with exactly the same voters, so only an entity that shows the original
+/// voters may seed the configuration. Any other replica starts with an empty configuration and receives a snapshot, even
+/// if it is an initial replica that was offline until then. Starting at the beginning of the log with the current voters
+/// would vote for a history that the shard never had.
 fn first_record(shard: &ShardEntity, ours: &ShardReplica) -> ReplicaBoot {
-    let table = shard.replicas.iter();
-    let table = table.map(|one| Replica { replica_id: one.replica_id, node: one.node }).collect();
-    let is_original = shard.epoch == 1 && !shard.replicas.iter().any(|replica| replica.is_added);
-    match is_original {
-        true => ReplicaBoot::new_shard(shard.id, ours.replica_id, table),
-        false => ReplicaBoot::added_replica(shard.id, ours.replica_id, table),
+    let table = |replicas: &[ShardReplica]| {
+        replicas.iter().map(|one| Replica { replica_id: one.replica_id, node: one.node }).collect()
+    };
+    let original = original_voters(shard);
+    match original.contains(ours) && !original.iter().any(|replica| replica.is_added) {
+        true => ReplicaBoot::new_shard(shard.id, ours.replica_id, table(&original)),
+        false => ReplicaBoot::added_replica(shard.id, ours.replica_id, table(&shard.replicas)),
+    }
+}
+
+/// The voters that the shard was created with; empty if the entity no longer shows them. The first membership change
+/// can begin before any replica exists, and its old voter set must then start the shard.
+fn original_voters(shard: &ShardEntity) -> Vec<ShardReplica> {
+    match shard.epoch {
+        1 => shard.replicas.clone(),
+        2 => shard.replicas.iter().copied().filter(|replica| replica.in_old_set).collect(),
+        _ => Vec::new(),
     }
 }
 
@@ -151,10 +162,16 @@ mod tests {
             zone: String::new(),
         };
         node.set(node_key(own.id), own.encode());
-        node.set(shard_key(id), ShardEntity { id, epoch: 1, replicas: vec![replica(1, false)] }.encode());
+        node.set(
+            shard_key(id),
+            ShardEntity { id, epoch: 1, replicas: vec![replica(1, false)] }.encode(),
+        );
         node.statuses.borrow_mut().insert(ShardId::SYSTEM, Arc::default());
         let (actions, _) = Operation::new(move |cx| create(cx, id)).step(&node, Duration::ZERO);
-        let is_barrier = matches!(actions[..], [Action::Request(_, Request::ReadIndex { shard: ShardId::SYSTEM, .. })]);
+        let is_barrier = matches!(
+            actions[..],
+            [Action::Request(_, Request::ReadIndex { shard: ShardId::SYSTEM, .. })]
+        );
         assert!(is_barrier, "{actions:?}");
     }
 
@@ -167,6 +184,20 @@ mod tests {
             leads.map(|one| one.node.0).collect()
         };
         assert_eq!([1, 2, 3, 4].map(leaders), [[2], [3], [1], [2]]);
+    }
+
+    #[test]
+    fn shard_starts_with_original_voters_during_its_first_change() {
+        let staying = ShardReplica { in_old_set: true, ..replica(1, false) };
+        let leaving = ShardReplica { in_old_set: true, in_new_set: false, ..replica(2, false) };
+        let learner = replica(3, true);
+        let voters = |epoch, ours| {
+            let replicas = vec![staying, leaving, learner];
+            first_record(&ShardEntity { id: ShardId(3), epoch, replicas }, &ours).conf_state.voters
+        };
+        assert_eq!([voters(2, staying), voters(2, leaving)], [[1001, 1002]; 2]);
+        assert!(voters(2, learner).is_empty());
+        assert!(voters(4, staying).is_empty(), "an earlier change may have removed a voter");
     }
 
     #[test]
