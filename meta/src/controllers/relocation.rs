@@ -14,6 +14,7 @@ use ledger_meta_commands::{
     BeginRelocation, EndRelocation, SystemCommand, SystemFault, SystemResult,
 };
 use ledger_proof::ReadFault;
+use ledger_router::VaultLookup;
 use ledger_types::{ShardId, VaultRef};
 use tracing::{info, warn};
 
@@ -154,9 +155,15 @@ fn free_neighbor(cx: &mut Context<'_>, record: &RelocationEntity) -> Poll<Option
         return Ok(Some(Neighbor { shard, bytes: 0, is_held: false }));
     }
     // A replica that is removed before it has durably adopted the vaults leaves their rows behind.
-    let probe = ReleaseProbe::Ready(record.vaults.clone());
+    let probe = ReleaseProbe::Ready(cx.read(|node| vaults_in_transit(node, record)));
     let adopted = confirm_everywhere(cx, transit, transit, &probe)?.ok();
     Ok(adopted.map(|adopted| Neighbor { shard, bytes: adopted.bytes, is_held: false }))
+}
+
+/// The vaults that have not reached the target yet. The transit shard can never confirm the others.
+fn vaults_in_transit(node: &dyn NodeView, record: &RelocationEntity) -> Vec<VaultRef> {
+    let has_arrived = |vault| matches!(node.directory().vault(vault), VaultLookup::Known(one) if one.shard == record.target);
+    record.vaults.iter().copied().filter(|&vault| !has_arrived(vault)).collect()
 }
 
 /// Dry run of a relocation: checks that `_system` would accept it, and that every node of the source responds. Returns
@@ -193,4 +200,27 @@ pub fn progress(
         Err(blocker) => Some(blocker),
     };
     Ok(Ok((stage, blocker)))
+}
+
+#[cfg(test)]
+mod tests {
+    use ledger_proof::system_entity::{SystemEntity as _, vault_key};
+
+    use super::*;
+    use crate::controllers::test_node::{TestNode, vault_entity};
+
+    #[test]
+    fn transit_shard_need_not_confirm_vaults_that_reached_the_target() {
+        let (node, arrived, waiting) = (TestNode::new(), VaultRef::new(1, 1), VaultRef::new(1, 2));
+        node.set(vault_key(arrived), vault_entity(arrived, 2, 3).encode());
+        node.set(vault_key(waiting), vault_entity(waiting, 3, 2).encode());
+        let record = RelocationEntity {
+            source: ShardId(1),
+            target: ShardId(2),
+            transit: ShardId(3),
+            pause_max_ms: 500,
+            vaults: vec![arrived, waiting],
+        };
+        assert_eq!(vaults_in_transit(&node, &record), [waiting]);
+    }
 }
