@@ -17,7 +17,7 @@ use ledger_shard_core::command::seal_vault::SealVault;
 use ledger_shard_core::entry::Command;
 use ledger_types::{NodeId, ShardId, StoreId, VaultRef};
 
-use super::action::ProposeOutcome;
+use super::action::{ProposeOutcome, Request};
 use super::bundle_link::check_link;
 use super::metadata::{confirm_cached, load_vault};
 use super::operation::{Context, Poll};
@@ -36,6 +36,12 @@ pub(super) fn admit(
     let Ok(decoded) = Command::decode(command) else { return Ok(ProposeOutcome::Retry) };
     load_vault(cx, decoded.vault)?;
     if !cx.read(|node| is_due(node, sender, shard, &decoded)) {
+        // A vault that was looked up on a lagging replica of `_system` may have missed a change that the cache has
+        // already passed, and no later update would correct it. If this lookup fails, the peer's retry repeats it.
+        let is_partial = cx.read(|node| !node.directory().holds_all_vaults());
+        if is_partial && decoded.vault != VaultRef::SYSTEM {
+            let _ = cx.execute(Request::LookupVault(decoded.vault))?;
+        }
         return Ok(ProposeOutcome::Retry);
     }
     propose_if_confirmed(cx, shard, command)
@@ -151,11 +157,30 @@ fn is_to_release(record: &VaultMoveEntity, command: &Command<'_>) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::num::NonZeroUsize;
+    use std::time::Duration;
+
     use ledger_proof::system_entity::{ShardEntity, ShardReplica, shard_key};
     use ledger_router::{EntityChange, VaultScope};
     use ledger_types::{OwnerEpoch, ReplicaId};
 
     use super::*;
+    use crate::controllers::propose::vault_entry;
+    use crate::controllers::test_node::{TestNode, vault_entity};
+    use crate::controllers::{Action, Operation};
+
+    #[test]
+    fn rejected_command_refreshes_the_cached_vault() {
+        let (node, vault) = (TestNode::new(), VaultRef::new(1, 1));
+        node.directory().forget_vaults(NonZeroUsize::MIN);
+        node.directory().learn_vault(0, vault_entity(vault, 1, 1));
+        let body = AdoptVault { released: None, log_epoch: 0 }.encode();
+        let command = vault_entry(CommandKind::AdoptVault, vault, OwnerEpoch(2), &body);
+        let mut operation = Operation::new(move |cx| admit(cx, None, ShardId(2), &command));
+        let (actions, _) = operation.step(&node, Duration::ZERO);
+        let is_lookup = matches!(actions[..], [Action::Request(_, Request::LookupVault(_))]);
+        assert!(is_lookup, "{actions:?}");
+    }
 
     #[test]
     fn finish_change_requires_shard_member_and_current_epoch() {
