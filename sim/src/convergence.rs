@@ -119,7 +119,13 @@ impl World {
             PlanBlocker::NoEligibleNode { .. } => {
                 let spare = eligible.iter().filter(|&&node| shard.replica_on(node).is_none());
                 let staying = shard.replicas.iter().filter(|one| one.in_new_set);
-                let placed = staying.clone().filter(|one| eligible.contains(&one.node)).count();
+                // A damaged voter needs another node as well.
+                let is_placed = |one: &&ShardReplica| {
+                    let is_voter = one.in_old_set || !shard.is_changing();
+                    let voter = (one.replica_id, self.place_of(one.node));
+                    eligible.contains(&one.node) && (!is_voter || self.is_intact(shard.id, voter))
+                };
+                let placed = staying.clone().filter(is_placed).count();
                 let factor = if shard.id == ShardId::SYSTEM {
                     VOTERS_MIN
                 } else {
