@@ -103,9 +103,18 @@ impl World {
             && entity.leaving().all(|one| self.place_of(one.node).is_none())
             && entity.leaving().count() == entity.incoming().count();
         let voters = self.voters(entity, |one| one.in_old_set || !entity.is_changing());
+        // Raft counts an abandoned replica that it has already promoted.
+        let has_abandoned = |set: &&Vec<Voter>| {
+            let mut abandoned = entity.replicas.iter().filter(|one| is_abandoned(one));
+            abandoned.any(|one| set.iter().any(|voter| voter.0 == one.replica_id))
+        };
         (is_repair || !entity.is_changing())
             && voters.len() <= fewest
             && self.can_repair(entity.id, &voters, place, part)
+            && sets
+                .iter()
+                .filter(has_abandoned)
+                .all(|set| self.can_repair(entity.id, set, place, part))
     }
 
     /// True if a shard without a quorum of intact replicas can still repair itself after the fault.
