@@ -199,9 +199,14 @@ pub fn is_released(view: &impl StateView, released: ReleasedVault) -> bool {
 fn has_other_owner(view: &impl StateView, shard: ShardId, vault: VaultRef) -> bool {
     let mut others = Vec::new();
     let (from, to) = shard_rows_range();
-    let scanned = view.scan(Family::Vaults, &from, &to, &mut |key, _| {
-        others.extend(split_shard_row_key(key).filter(|other| *other != shard));
-        true
+    // Skip the shard's own row: its corruption says nothing about other shards.
+    let own = shard_row_key(shard);
+    let ranges = [(prefix_end(&own), to), (from, own)];
+    let scanned = ranges.iter().try_for_each(|(from, to)| {
+        view.scan(Family::Vaults, from, to, &mut |key, _| {
+            others.extend(split_shard_row_key(key));
+            true
+        })
     });
     let owns = |other: ShardId| match view.get(Family::Vaults, &owned_row_key(other, vault)) {
         Ok(None) => false,
@@ -432,6 +437,28 @@ mod tests {
         }
         let left = [own, other].map(|vault| has_data(&view.rows, vault));
         assert_eq!(left, [[0; 5], [1; 5]], "another shard installs the second one");
+    }
+
+    #[test]
+    fn destruction_deletes_rowless_vault_with_unreadable_shard_row() {
+        for stays in [ShardId(2), STAYS] {
+            let mut rows = MemoryRows::default();
+            add_shard(&mut rows, GONE);
+            add_shard(&mut rows, stays);
+            let [own, shared] = [1, 2].map(|number| VaultRef::new(7, number));
+            add_vault(&mut rows, own, GONE, OwnedState::Active, None);
+            add_vault(&mut rows, shared, GONE, OwnedState::Active, None);
+            add_vault(&mut rows, shared, stays, OwnedState::Active, None);
+            let mut view = CorruptRows { rows, corrupt: shard_row_key(GONE) };
+            loop {
+                let step = next_step(&view, GONE);
+                if take(&mut view.rows, step) {
+                    break;
+                }
+            }
+            let left = [own, shared].map(|vault| has_data(&view.rows, vault));
+            assert_eq!(left, [[0; 5], [1; 5]], "shard {stays} installs the second one");
+        }
     }
 
     #[test]
