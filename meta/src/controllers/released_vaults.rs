@@ -57,7 +57,10 @@ fn find_departed(
         departed.extend(cx.read(|node| {
             let (row, entity) = (node.tip(vault).ok()?, node.cached_vault(vault)?);
             let shard = node.directory().shard(entity.shard)?;
-            is_elsewhere(node.id(), &row, &entity, &shard).then_some((row, entity, shard))
+            // After an aborted move, a removed replica of the source shard may still adopt the vault again.
+            let may_return = entity.shard == row.owner && !node.is_gone(row.owner);
+            let has_left = !may_return && is_elsewhere(node.id(), &row, &entity, &shard);
+            has_left.then_some((row, entity, shard))
         }));
     }
     Ok(departed.into())
@@ -77,7 +80,6 @@ fn delete(cx: &mut Context<'_>, (row, entity, owner): &Departed) -> Poll<()> {
 fn is_elsewhere(node: NodeId, row: &VaultRow, entity: &VaultEntity, shard: &ShardEntity) -> bool {
     row.is_released
         && entity.owner_epoch > row.owner_epoch
-        && entity.shard != row.owner
         && shard.id == entity.shard
         && shard.replica_on(node).is_none()
 }
@@ -107,8 +109,24 @@ mod tests {
         assert!(is_elsewhere(&released, 2, 5, 8));
         assert!(!is_elsewhere(&released, 2, 5, 7), "it can be adopted here");
         assert!(!is_elsewhere(&released, 1, 4, 8), "the decision is not known here");
-        assert!(!is_elsewhere(&released, 1, 6, 8), "its shard takes it back");
+        assert!(is_elsewhere(&released, 1, 6, 8), "its shard took it back on other nodes");
         assert!(!is_elsewhere(&row, 2, 5, 8), "it is not released here");
+    }
+
+    #[test]
+    fn vault_of_aborted_move_departs_once_the_source_replica_is_destroyed() {
+        let (node, id) = (TestNode::new(), ShardId(1));
+        node.rows.borrow_mut().insert(VAULT, VaultRow { is_released: true, ..vault_row(1, 4) });
+        node.set(vault_key(VAULT), vault_entity(VAULT, 1, 5).encode());
+        let replicas = vec![ShardReplica::bootstrapping(NodeId(8), ReplicaId(1000))];
+        node.set(shard_key(id), ShardEntity { id, epoch: 3, replicas }.encode());
+        let departed = || {
+            let mut search = Operation::new(|cx| find_departed(cx, [VAULT].into_iter()));
+            search.step(&node, Duration::ZERO).1.expect("the search does not wait").len()
+        };
+        assert_eq!(departed(), 1);
+        node.statuses.borrow_mut().insert(id, Arc::default());
+        assert_eq!(departed(), 0);
     }
 
     /// Runs one attempt, in which the vault's shard is on this node from check number `returns_at` on. Returns the
