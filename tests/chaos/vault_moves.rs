@@ -60,7 +60,7 @@ const FAULT_MAX: Duration = Duration::from_secs(1);
 /// TTL in seconds of the entities that the cluster removes by expiry.
 const TTL_S: u64 = 2;
 /// Environment variable with the number of moves in the soak test.
-const COUNT_VARIABLE: &str = "LEDGER_HAND_OVERS";
+const COUNT_VARIABLE: &str = "LEDGER_VAULT_MOVES";
 
 static MIX: Mix = Mix {
     name: "vault-move",
@@ -398,7 +398,7 @@ async fn vault_moves_survive_crashes_and_partitions() {
 
 /// Reads the number of moves from the environment.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "hands vaults over as often as `cargo xtask vault-move` asks for"]
+#[ignore = "cargo xtask vault-move"]
 async fn soak() {
     let count = std::env::var(COUNT_VARIABLE).expect("cargo xtask vault-move sets it");
     vault_move(count.parse().expect("the count is a number"), seed()).await;

@@ -35,7 +35,7 @@ pub const RUNS: &[LongRun] = &[
         name: "vault-move",
         usage: "usage: cargo xtask vault-move --count N [--seed S]",
         test: "chaos::vault_moves::soak",
-        choices: &[Choice::new("--count", "LEDGER_HAND_OVERS", Values::To(100_000)), SEED],
+        choices: &[Choice::new("--count", "LEDGER_VAULT_MOVES", Values::To(100_000)), SEED],
     },
     LongRun {
         name: "hostile",

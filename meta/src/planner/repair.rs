@@ -71,7 +71,8 @@ impl Draft<'_> {
     fn note_stalled_changes(&mut self) {
         for shard in 0..self.layout.shards.len() {
             if self.layout.shards[shard].is_changing
-                && let Some(blocker @ PlanBlocker::NoMajority { .. }) = self.layout.find_rejection(shard, &[], &[])
+                && let Some(blocker @ PlanBlocker::NoMajority { .. }) =
+                    self.layout.find_rejection(shard, &[], &[])
             {
                 self.note(blocker);
             }
