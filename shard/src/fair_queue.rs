@@ -16,8 +16,8 @@ use std::sync::Arc;
 use ledger_types::{ShardId, VaultRef};
 use parking_lot::Mutex;
 
-/// Admission window of a vault: the work that it may have in flight, in units of `CheckedCommand::cost`, or 5 to 15 ms
-/// of apply time. With 512, the p99 latency of other vaults exceeded 100 ms (decision 0078).
+/// Work that one vault may have in flight, in units of `CheckedCommand::cost`. A smaller window lowers the latency of
+/// other vaults in the shard, and the throughput of this one (decision 0078).
 const VAULT_WINDOW: u64 = 320;
 /// Admission window of a shard: the work in flight above which it admits no more proposals.
 const SHARD_WINDOW: u64 = 4 * VAULT_WINDOW;
