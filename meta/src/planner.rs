@@ -116,7 +116,7 @@ pub struct Neighbor {
     pub bytes: u64,
     /// True until all replicas of the transit shard have adopted the vaults. Until then, its replicas are not moved,
     /// even off draining nodes, and only lost ones are replaced.
-    pub is_held: bool,
+    pub awaits_adoption: bool,
 }
 
 /// The reason for a membership change.

@@ -123,7 +123,7 @@ impl World {
         }
     }
 
-    /// When a message that is sent now arrives.
+    /// Returns the delivery time of a message that is sent now.
     pub(crate) fn arrival(&mut self, from: usize, to: usize) -> Micros {
         let network = &mut self.network;
         let pace = network.pace;

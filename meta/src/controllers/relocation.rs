@@ -123,7 +123,8 @@ pub(super) fn neighbors(cx: &mut Context<'_>) -> Poll<Option<BTreeMap<ShardId, N
 }
 
 /// Adds the transit shards that were created while the others were being checked, and marks them as not movable
-/// (`is_held`). Must be called after the shards were read from the cache. `None` if the records cannot be read.
+/// (`awaits_adoption`). Must be called after the shards were read from the cache.
+/// `None` if the records cannot be read.
 pub(super) fn hold_new(
     node: &dyn NodeView,
     neighbors: &mut BTreeMap<ShardId, Neighbor>,
@@ -137,7 +138,7 @@ pub(super) fn hold_new(
 /// The entry of a transit shard whose replicas must stay in place. Without an entry, the planner would treat it as an
 /// ordinary shard and move it off draining nodes.
 fn held(record: &RelocationEntity) -> Neighbor {
-    Neighbor { shard: record.target, bytes: 0, is_held: true }
+    Neighbor { shard: record.target, bytes: 0, awaits_adoption: true }
 }
 
 /// The co-location constraint of a transit shard whose replicas may move; `None` if they must stay or that is not
@@ -152,12 +153,12 @@ fn free_neighbor(cx: &mut Context<'_>, record: &RelocationEntity) -> Poll<Option
     });
     let Some((shard, is_about_to_move)) = state else { return Ok(None) };
     if !is_about_to_move {
-        return Ok(Some(Neighbor { shard, bytes: 0, is_held: false }));
+        return Ok(Some(Neighbor { shard, bytes: 0, awaits_adoption: false }));
     }
     // A replica that is removed before it has durably adopted the vaults leaves their rows behind.
     let probe = ReleaseProbe::Ready(cx.read(|node| vaults_in_transit(node, record)));
     let adopted = confirm_everywhere(cx, transit, transit, &probe)?.ok();
-    Ok(adopted.map(|adopted| Neighbor { shard, bytes: adopted.bytes, is_held: false }))
+    Ok(adopted.map(|adopted| Neighbor { shard, bytes: adopted.bytes, awaits_adoption: false }))
 }
 
 /// The vaults that have not reached the target yet. The transit shard can never confirm the others.

@@ -84,7 +84,8 @@ fn known_absence(view: &ClusterView<'_>, node: NodeId) -> Option<Absence> {
     view.reports.report(node)?.is_stopping.then_some(Absence::Shutdown)
 }
 
-/// Classifies the absence of a node that is one of `suspects` nodes that stopped reporting without notice.
+/// Classifies an unresponsive node as a single failure, a zone outage or a suspected partition. `suspects` is the
+/// number of nodes that stopped reporting without announcing a shutdown.
 fn classify(
     node: &NodeEntity,
     suspects: usize,

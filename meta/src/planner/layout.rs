@@ -103,7 +103,7 @@ pub(super) struct ShardLayout {
     /// For a transit shard, the shard that it must be co-located with.
     pub(super) neighbor: Option<ShardId>,
     /// True if the transit shard must not move yet.
-    pub(super) is_held: bool,
+    pub(super) awaits_adoption: bool,
     /// True for a transit shard and for its neighbor, which are both exempt from rebalancing.
     pub(super) is_pinned: bool,
     pub(super) leader: Option<usize>,
@@ -160,7 +160,7 @@ pub(super) struct Layout {
     pub(super) threshold: Threshold,
     /// Blockers that were found while building the layout.
     pub(super) blockers: Vec<PlanBlocker>,
-    /// The unresponsive nodes that are not lost yet.
+    /// Unresponsive nodes whose replacement timeout has not expired.
     pub(super) down_nodes: Vec<Wait>,
     next_replica_id: u64,
 }
@@ -242,7 +242,7 @@ impl Layout {
             old_votes: Votes::of(&old),
             unchanged_for: view.reports.unchanged_for(view.now, entity.id, entity.epoch),
             neighbor: neighbor.map(|neighbor| neighbor.shard),
-            is_held: neighbor.is_some_and(|neighbor| neighbor.is_held),
+            awaits_adoption: neighbor.is_some_and(|neighbor| neighbor.awaits_adoption),
             is_pinned: neighbor.is_some() || view.neighbors.values().any(is_neighbor),
             leader: leader.and_then(|(node, _)| self.index_of(node)),
             is_leader_cooled_down: leader.is_some_and(|(_, since)| since >= LOAD_COOLDOWN),

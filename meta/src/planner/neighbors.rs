@@ -17,7 +17,10 @@ impl Draft<'_> {
             let neighbor = neighbor.and_then(|neighbor| self.layout.shard_index(neighbor));
             let Some(neighbor) = neighbor else { continue };
             let is_settled = |shard: usize| !self.layout.shards[shard].is_changing;
-            if self.layout.shards[shard].is_held || !is_settled(shard) || !is_settled(neighbor) {
+            if self.layout.shards[shard].awaits_adoption
+                || !is_settled(shard)
+                || !is_settled(neighbor)
+            {
                 continue;
             }
             let (here, there) =

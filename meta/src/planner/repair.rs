@@ -100,9 +100,11 @@ impl Draft<'_> {
     /// Replaces lost voters, starting with the shards that are closest to losing their quorum.
     fn replace_lost_replicas(&mut self) {
         let mut shards: Vec<(usize, usize, Vec<usize>)> = Vec::new();
-        // Include transit shards that must not move yet (`is_held`), which would otherwise wait for a lost replica
+        // Include transit shards that await an adoption, which would otherwise wait for a lost replica
         // forever.
-        for shard in self.unchanged_shards(|shard| shard.neighbor.is_none() || shard.is_held) {
+        for shard in
+            self.unchanged_shards(|shard| shard.neighbor.is_none() || shard.awaits_adoption)
+        {
             let lost = self.nodes_of(shard, |voter| voter.is_lost);
             if !lost.is_empty() {
                 let alive = self.nodes_of(shard, |voter| voter.is_alive).len();

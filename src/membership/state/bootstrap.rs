@@ -1,4 +1,5 @@
-//! Durable bootstrap transitions: promising, releasing and adopting a genesis, and joining a cluster.
+//! Persistent bootstrap state: the node's vote for the initial cluster configuration (the genesis), the withdrawal of
+//! that vote, the committed configuration, and joining an existing cluster.
 //!
 //! The decisions are made in [`crate::membership::promises`]. This module persists them before they are reported.
 

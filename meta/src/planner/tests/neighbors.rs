@@ -9,7 +9,7 @@ fn relocating() -> Cluster {
     cluster.add_shard(&[1, 2, 3], 0, 0);
     cluster.add_shard(&[4, 5, 6], 0, 0);
     cluster.add_shard(&[1, 2, 3], 0, 0);
-    let neighbor = Neighbor { shard: ShardId(2), bytes: 1 << 30, is_held: false };
+    let neighbor = Neighbor { shard: ShardId(2), bytes: 1 << 30, awaits_adoption: false };
     cluster.neighbors.insert(ShardId(3), neighbor);
     cluster.wait(700);
     cluster
@@ -32,7 +32,7 @@ fn transit_shard_follows_neighbor_and_both_skip_rebalancing() {
 fn transit_shard_stays_on_draining_node_while_held() {
     let mut cluster = relocating();
     cluster.add_node("");
-    let held = Neighbor { shard: ShardId(2), bytes: 0, is_held: true };
+    let held = Neighbor { shard: ShardId(2), bytes: 0, awaits_adoption: true };
     cluster.neighbors.insert(ShardId(3), held);
     cluster.wait(700);
     cluster.set_state(3, NodeState::Draining);
@@ -44,7 +44,7 @@ fn transit_shard_stays_on_draining_node_while_held() {
     cluster.wait(1_000);
     cluster.run();
     assert!(!cluster.voters(3).contains(&3));
-    cluster.neighbors.insert(ShardId(3), Neighbor { is_held: false, ..held });
+    cluster.neighbors.insert(ShardId(3), Neighbor { awaits_adoption: false, ..held });
     cluster.run();
     assert_eq!(cluster.voters(3), cluster.voters(2));
 }
